@@ -20,6 +20,8 @@ const FREE: u8 = 0;
 pub(super) const MAX_FILTERS: usize = u16::MAX as usize;
 /// The displacements that one command may spend on insertions that fail in the end.
 const MAX_FAILED_MOVES: u64 = 1 << 20;
+/// The displacements that an insertion can record for undoing before it has to reallocate.
+const UNDO_LOG_CAPACITY: usize = 512;
 /// The most sub-filter lookups of one compaction.
 const MAX_COMPACTION_LOOKUPS: u64 = 1 << 26;
 
@@ -147,16 +149,21 @@ impl CuckooFilter {
         true
     }
 
-    /// Moves fingerprints into free slots of earlier sub-filters, starting with the last sub-filter, and removes
-    /// sub-filters from the end as they become empty. Unless `is_full_pass` is true, stops at the first one that stays.
+    /// Moves fingerprints to free slots of earlier sub-filters, and removes the sub-filters at the end that become
+    /// empty. Only a full pass continues past the last sub-filter that remains.
     pub(super) fn compact(&mut self, is_full_pass: bool) {
-        let (size, mut lookups) = (self.bucket_size(), 0);
-        for index in (1..self.filters.len()).rev() {
-            let (earlier, rest) = self.filters.split_at_mut(index);
-            if rest[0].move_into(earlier, size, &mut lookups) && rest.len() == 1 {
-                self.filters.pop();
-            } else if !is_full_pass {
-                break;
+        let size = self.bucket_size();
+        let mut lookups = 0;
+        while let [earlier @ .., last] = self.filters.as_mut_slice()
+            && !earlier.is_empty()
+            && last.drain_into(earlier, size, &mut lookups)
+        {
+            self.filters.pop();
+        }
+        if is_full_pass {
+            for source in (1..self.filters.len() - 1).rev() {
+                let (earlier, later) = self.filters.split_at_mut(source);
+                later[0].drain_into(earlier, size, &mut lookups);
             }
         }
         self.deletions = 0;
@@ -190,17 +197,24 @@ impl SubFilter {
     }
 
     /// Returns the index of the first slot in `bucket` that holds `content`.
+    #[inline(always)]
     fn find_in(&self, bucket: u64, content: u8, size: usize) -> Option<usize> {
         let start = self.start(bucket, size);
-        memchr::memchr(content, &self.slots[start..start + size]).map(|slot| start + slot)
+        let slots = &self.slots[start..start + size];
+        // Most buckets are too short to repay the call of `memchr`.
+        let place =
+            if size < 16 { slots.iter().position(|slot| *slot == content) } else { memchr::memchr(content, slots) };
+        place.map(|place| start + place)
     }
 
     /// Returns the index of the first slot in either bucket of `candidate` that holds `content`.
+    #[inline(always)]
     fn find(&self, candidate: Candidate, content: u8, size: usize) -> Option<usize> {
         self.find_in(candidate.bucket, content, size).or_else(|| self.find_in(candidate.other_bucket(), content, size))
     }
 
     /// Replaces the first `old` in either bucket of `candidate`. Returns false if there is none.
+    #[inline(always)]
     fn replace(&mut self, candidate: Candidate, old: u8, new: u8, size: usize) -> bool {
         self.find(candidate, old, size).map(|slot| self.slots[slot] = new).is_some()
     }
@@ -210,35 +224,41 @@ impl SubFilter {
         self.replace(candidate, FREE, candidate.fingerprint, size)
     }
 
-    /// Stores a fingerprint by moving up to `max_moves` others to their other buckets. If that is not enough, undoes the
-    /// moves and returns false.
-    fn displace(&mut self, mut moving: Candidate, size: usize, max_moves: usize) -> bool {
-        for step in 0..max_moves {
-            let slot = self.start(moving.bucket, size) + step % size;
-            std::mem::swap(&mut self.slots[slot], &mut moving.fingerprint);
-            moving.bucket = moving.other_bucket();
-            if let Some(free) = self.find_in(moving.bucket, FREE, size) {
-                self.slots[free] = moving.fingerprint;
+    /// Stores a fingerprint whose buckets are both full. It evicts another one, which moves to its other bucket and may
+    /// evict in turn. Returns false, and changes nothing, if `max_moves` evictions reach no free slot.
+    ///
+    /// The victims are not chosen at random, because a replica must arrive at the same slots.
+    fn displace(&mut self, candidate: Candidate, size: usize, max_moves: usize) -> bool {
+        let mut overwritten = Vec::with_capacity(max_moves.min(UNDO_LOG_CAPACITY));
+        let mut pending = candidate;
+        for place in (0..size).cycle().take(max_moves) {
+            let slot = self.start(pending.bucket, size) + place;
+            let victim = Candidate { fingerprint: self.slots[slot], bucket: pending.bucket };
+            self.slots[slot] = pending.fingerprint;
+            pending = Candidate { bucket: victim.other_bucket(), ..victim };
+            if let Some(free) = self.find_in(pending.bucket, FREE, size) {
+                self.slots[free] = pending.fingerprint;
                 return true;
             }
+            overwritten.push((slot, victim.fingerprint));
         }
-        for step in (0..max_moves).rev() {
-            moving.bucket = moving.other_bucket();
-            let slot = self.start(moving.bucket, size) + step % size;
-            std::mem::swap(&mut self.slots[slot], &mut moving.fingerprint);
+        // A slot may have been overwritten several times, so its oldest content is restored last.
+        for (slot, fingerprint) in overwritten.into_iter().rev() {
+            self.slots[slot] = fingerprint;
         }
         false
     }
 
-    /// Moves each fingerprint to the first of `earlier` that has room for it. Returns true if all were moved.
-    fn move_into(&mut self, earlier: &mut [SubFilter], size: usize, lookups: &mut u64) -> bool {
+    /// Moves each fingerprint to the first of `targets` that has room for it. Counts the attempts in `lookups`, and
+    /// stops at `MAX_COMPACTION_LOOKUPS`. Returns true if this sub-filter is now empty.
+    fn drain_into(&mut self, targets: &mut [SubFilter], size: usize, lookups: &mut u64) -> bool {
         let mut is_empty = true;
         for (index, slot) in self.slots.iter_mut().enumerate().filter(|(_, slot)| **slot != FREE) {
             if *lookups >= MAX_COMPACTION_LOOKUPS {
                 return false;
             }
             let candidate = Candidate { fingerprint: *slot, bucket: (index / size) as u64 };
-            if earlier.iter_mut().inspect(|_| *lookups += 1).any(|filter| filter.put(candidate, size)) {
+            if targets.iter_mut().inspect(|_| *lookups += 1).any(|target| target.put(candidate, size)) {
                 *slot = FREE;
             } else {
                 is_empty = false;

@@ -64,6 +64,32 @@ fn cuckoo_filter_grows_as_in_redis() {
     }
 }
 
+/// Replicas and AOF files repeat the commands, so every release must put each fingerprint in the same slot.
+#[test]
+fn cuckoo_filter_evicts_and_compacts_into_fixed_slots() {
+    for (capacity, bucket_size, max_iterations, expansion, expected) in [
+        (64, 1, 20, 1, 0xb347_2f80_7112_b6c3),
+        (64, 2, 20, 2, 0x98e7_c942_cad0_b483),
+        (96, 3, 7, 1, 0xeba0_9c7b_dde6_c80b),
+        (256, 4, 500, 0, 0x4bad_9334_9331_0b02),
+    ] {
+        let add_slots = |sum: u64, filter: &CuckooFilter| {
+            filter.arrays().flatten().fold(sum, |sum, slot| sum.wrapping_mul(31).wrapping_add(u64::from(*slot)))
+        };
+        let mut filter = filled(capacity, bucket_size, max_iterations, expansion, 0);
+        (0..600).for_each(|number| drop(filter.insert(&item(number), &mut no_limits())));
+        let mut checksum = add_slots(0, &filter);
+        for step in 0..600 {
+            filter.delete(&item(step * 7 % 600));
+            if step % 100 == 99 {
+                filter.compact(true);
+            }
+            checksum = add_slots(checksum, &filter);
+        }
+        assert_eq!(checksum, expected, "bucket size {bucket_size}");
+    }
+}
+
 #[test]
 fn cuckoo_filter_is_unchanged_by_a_failed_insertion() {
     for (expansion, mut limits) in
