@@ -48,7 +48,8 @@ impl Point {
         key_of(band_of(self.latitude), self.longitude)
     }
 
-    /// Returns the great-circle distance in meters.
+    /// Returns the great-circle distance in meters, by the haversine formula (R. W. Sinnott, "Virtues of the
+    /// Haversine", Sky and Telescope 68(2), 1984).
     pub(crate) fn distance(self, other: Point) -> f64 {
         let haversine = |degrees: f64| (degrees.to_radians() / 2.0).sin().powi(2);
         let scale = self.latitude.to_radians().cos() * other.latitude.to_radians().cos();

@@ -40,6 +40,8 @@ fn meridian_distance(a: GeoPoint, b: GeoPoint) -> f64 {
 /// Two points, and the terms of the haversine formula that the width test of a box shares with the distance:
 ///
 /// d = 2R asin(sqrt(sin²(Δφ/2) + cos φa cos φb sin²(Δλ/2))), for latitudes φ and longitudes λ.
+///
+/// See R. W. Sinnott, "Virtues of the Haversine", Sky and Telescope 68(2), 1984.
 struct Separation {
     a: GeoPoint,
     b: GeoPoint,
