@@ -67,6 +67,21 @@ pub fn parse_u64_lax(text: &[u8]) -> Option<u64> {
     accumulate(0, &digits[zeros..])
 }
 
+/// Parses the integer at the start of `text`, which may have leading whitespace, a sign and leading zeros. Returns the
+/// nearest `i64` and the number of bytes used, or `(0, 0)` if there are no digits.
+pub fn parse_i64_prefix(text: &[u8]) -> (i64, usize) {
+    let blanks = text.iter().take_while(|&&b| b == b' ' || (9..=13).contains(&b)).count();
+    let (sign, start) = match text.get(blanks) {
+        Some(b'-') => (-1, blanks + 1),
+        Some(b'+') => (1, blanks + 1),
+        _ => (1, blanks),
+    };
+    (start + 1..)
+        .zip(&text[start..])
+        .take_while(|(_, b)| b.is_ascii_digit())
+        .fold((0, 0), |(value, _), (end, b)| (value.saturating_mul(10).saturating_add(sign * i64::from(b - b'0')), end))
+}
+
 /// Appends the decimal `digits` to `value`. Returns `None` if a byte is not a digit or the result overflows 64 bits.
 #[inline]
 fn accumulate(mut value: u64, digits: &[u8]) -> Option<u64> {

@@ -35,6 +35,14 @@ pub fn strip_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix(UTF8_BOM).unwrap_or(text)
 }
 
+/// Returns the line without the spaces, tabs and CRs around it.
+pub fn trim(line: &[u8]) -> &[u8] {
+    let blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r');
+    let start = line.iter().position(|byte| !blank(byte)).unwrap_or(line.len());
+    let end = line.iter().rposition(|byte| !blank(byte)).map_or(start, |last| last + 1);
+    &line[start..end]
+}
+
 /// Returns the text without a UTF-8 byte order mark, and with LF in place of CR line ends.
 pub fn normalize(text: &[u8]) -> Cow<'_, [u8]> {
     convert_cr_line_ends(strip_bom(text))

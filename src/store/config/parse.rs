@@ -111,7 +111,7 @@ pub fn parse_lines(text: &[u8], source: &str, loader: &mut Loader, read: &mut Re
     }
     let text = if source == ARGUMENTS { text.into() } else { text_file::normalize(text) };
     for (index, line) in text.split(|&byte| byte == b'\n').enumerate() {
-        let line = trim(line);
+        let line = text_file::trim(line);
         if line.is_empty() || line[0] == b'#' {
             continue;
         }
@@ -137,13 +137,6 @@ pub(super) fn check_line(line: &[u8]) -> Vec<Finding> {
         loader.parse_line(line, Origin::default(), &mut |_| Ok(Vec::new()));
     }
     loader.findings
-}
-
-fn trim(line: &[u8]) -> &[u8] {
-    let blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r');
-    let start = line.iter().position(|byte| !blank(byte)).unwrap_or(line.len());
-    let end = line.iter().rposition(|byte| !blank(byte)).map_or(start, |last| last + 1);
-    &line[start..end]
 }
 
 impl Loader {
