@@ -122,7 +122,7 @@ pub fn run(
         [file] => (file, Mode::Check),
         [b"--fix", file] => (file, Mode::Fix),
         [b"--accept", file] => (file, Mode::Accept),
-        [b"--truncate-to-timestamp", timestamp, file] => match scan::leading_number(timestamp) {
+        [b"--truncate-to-timestamp", timestamp, file] => match redstart_base::num::parse_i64_prefix(timestamp) {
             // As in Redis's tool, a timestamp of zero means that nothing is truncated.
             (0, used) if used == timestamp.len() && used > 0 => (file, Mode::Check),
             (at, used) if used == timestamp.len() && used > 0 => (file, Mode::Timestamp(at)),

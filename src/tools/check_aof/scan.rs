@@ -10,7 +10,9 @@
 //! Counterpart in C Redis: `processRESP`, `readArgc`, `readString` and `consumeNewline` in `redis-check-aof.c`.
 
 use std::io::{self, BufRead, BufReader, Read};
+use std::mem::replace;
 
+use redstart_base::num;
 use redstart_base::resp::request::STRICT_MAX;
 
 use crate::printable;
@@ -18,9 +20,9 @@ use crate::printable;
 /// The maximum number of bytes kept of a command's name and of its first argument.
 pub const MAX_STORED_ARG: usize = 128;
 
-/// The maximum lengths of a length-prefix line and of an annotation line.
-const MAX_NUMBER_LINE: usize = 127;
-const MAX_ANNOTATION: usize = 1023;
+/// The maximum lengths of a line with a count or a length, and of an annotation, with their line endings.
+const MAX_HEADER: u64 = 127;
+const MAX_ANNOTATION: u64 = 1023;
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Command {
@@ -50,220 +52,178 @@ pub enum Event {
     BadFormat,
 }
 
-pub struct Scan<R> {
-    input: BufReader<R>,
-    /// The path shown in messages.
-    path: String,
-    at: u64,
-    size: u64,
-    /// The current line number, starting at 1.
-    pub line: u64,
-    /// The offset after the last complete command. A transaction is complete only after its EXEC.
-    pub valid_up_to: u64,
-    /// The line number at `valid_up_to`.
-    pub valid_up_to_line: u64,
-    pub error: Option<String>,
-    /// The file offset of the annotation, length prefix or argument that is being read.
-    part_offset: u64,
-    multi: i64,
-    noncanonical: bool,
+/// The reason why an item could not be read.
+enum Failure {
+    Io(io::Error),
+    /// The input ends between two arguments.
+    MissingArgument,
+    /// A defect of the token at `Scan::token_at`.
+    Defect(String),
 }
 
-/// A part of a command could not be read. `Scan::error` has the reason, unless the file ended.
-struct SyntaxError;
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        Failure::Io(error)
+    }
+}
 
-type Part<T> = io::Result<Result<T, SyntaxError>>;
-
-/// Like `?` for a [`Part`]: returns early on an I/O error or a syntax error.
-macro_rules! part {
-    ($part:expr) => {
-        match $part? {
-            Ok(value) => value,
-            Err(wrong) => return Ok(Err(wrong)),
-        }
-    };
+pub struct Scan<R> {
+    input: BufReader<R>,
+    path: String,
+    /// The size of the file before the scan. A running server may have appended to it since.
+    size: u64,
+    /// The offset of the next unread byte.
+    offset: u64,
+    /// The offset of the latest count, length, argument or annotation.
+    token_at: u64,
+    /// The result of `read_line`.
+    text: Vec<u8>,
+    is_in_transaction: bool,
+    /// The current line number. Annotations and line breaks inside arguments do not count.
+    pub line: u64,
+    /// The offset of the latest event's item, or of the transaction that contains it.
+    pub valid_up_to: u64,
+    pub valid_up_to_line: u64,
+    pub error: Option<String>,
 }
 
 impl<R: Read> Scan<R> {
-    /// Creates a scanner for `input`, which is positioned at byte `at` of a file of `size` bytes. Data appended since
-    /// then is read only to complete a command or transaction that had already begun.
+    /// `input` must be at offset `at` and line `line` of the file.
     pub fn new(input: R, at: u64, size: u64, line: u64, path: String) -> Scan<R> {
-        let input = BufReader::with_capacity(256 * 1024, input);
         Scan {
-            input,
+            input: BufReader::with_capacity(1 << 16, input),
             path,
-            at,
             size,
+            offset: at,
+            token_at: at,
+            text: Vec::new(),
+            is_in_transaction: false,
             line,
             valid_up_to: at,
             valid_up_to_line: line,
             error: None,
-            part_offset: 0,
-            multi: 0,
-            noncanonical: false,
         }
     }
 
     pub fn next(&mut self) -> io::Result<Event> {
-        if self.multi == 0 {
-            (self.valid_up_to, self.valid_up_to_line) = (self.at, self.line);
-            if self.at >= self.size {
+        if !self.is_in_transaction {
+            (self.valid_up_to, self.valid_up_to_line) = (self.offset, self.line);
+            if self.offset >= self.size {
                 return Ok(Event::End);
             }
         }
+        let (event, defect) = match self.read_item() {
+            Ok(Event::End) => (Event::End, None),
+            Ok(event) => return Ok(event),
+            Err(Failure::MissingArgument) => (Event::Broken, None),
+            Err(Failure::Defect(text)) => (Event::Broken, Some(text)),
+            Err(Failure::Io(error)) => return Err(error),
+        };
+        let unfinished = self.is_in_transaction.then(|| "Reached EOF before reading EXEC for MULTI".to_owned());
+        self.error = defect.or(unfinished).map(|text| format!("0x{:16x}: {text}", self.token_at));
+        Ok(event)
+    }
+
+    fn read_item(&mut self) -> Result<Event, Failure> {
         match self.input.fill_buf()?.first() {
-            None => {
-                self.check_unterminated_multi();
-                Ok(Event::End)
-            }
-            Some(b'#') => {
-                self.part_offset = self.at;
-                let line = self.read_line(MAX_ANNOTATION)?;
-                if line.last() == Some(&b'\n') {
-                    return Ok(Event::Annotation { at: self.part_offset, line });
-                }
-                // Reject an annotation without a line ending. Redis's tool accepts it at EOF, but no server writes one.
-                self.set_error(format!("Expected the annotation to end, got {} bytes", line.len()));
-                Ok(Event::Broken)
-            }
-            Some(b'*') => match self.command()? {
-                Ok(command) => Ok(Event::Command(command)),
-                Err(SyntaxError) => {
-                    self.check_unterminated_multi();
-                    Ok(Event::Broken)
-                }
+            None => Ok(Event::End),
+            Some(b'*') => self.read_command().map(Event::Command),
+            Some(b'#') => match self.read_line(MAX_ANNOTATION)? {
+                [.., b'\n'] => Ok(Event::Annotation { at: self.token_at, line: self.text.clone() }),
+                part => Err(Failure::Defect(format!("Expected the annotation to end, got {} bytes", part.len()))),
             },
             Some(_) => Ok(Event::BadFormat),
         }
     }
 
-    fn check_unterminated_multi(&mut self) {
-        if self.multi != 0 && self.error.is_none() {
-            self.set_error("Reached EOF before reading EXEC for MULTI".to_owned());
-        }
-    }
-
-    fn set_error(&mut self, text: String) {
-        self.error = Some(format!("0x{:16x}: {text}", self.part_offset));
-    }
-
-    fn command(&mut self) -> Part<Command> {
-        let at = self.at;
-        self.noncanonical = false;
-        let argc = part!(self.number(b'*'));
-        let mut command = Command { at, argc, name: Vec::new(), first: None, noncanonical: false };
-        for i in 0..argc {
-            let arg = part!(self.string());
-            match i {
-                0 => {
-                    command.name = arg;
-                    if !self.track_multi(&command.name) {
-                        return Ok(Err(SyntaxError));
-                    }
-                }
-                1 => command.first = Some(arg),
-                _ => {}
+    fn read_command(&mut self) -> Result<Command, Failure> {
+        let mut command = Command { at: self.offset, argc: 0, name: Vec::new(), first: None, noncanonical: false };
+        command.argc = self.read_header(b'*', &mut command.noncanonical)?;
+        for index in 0..command.argc {
+            let len = self.read_header(b'$', &mut command.noncanonical)?;
+            let stored = self.read_argument(len, if index < 2 { MAX_STORED_ARG } else { 0 })?;
+            if index == 0 {
+                self.track_transaction(&stored)?;
+                command.name = stored;
+            } else {
+                command.first.get_or_insert(stored);
             }
         }
-        command.noncanonical = self.noncanonical;
-        Ok(Ok(command))
+        Ok(command)
     }
 
-    /// Tracks MULTI and EXEC. Returns false for a nested MULTI or an EXEC without MULTI.
-    fn track_multi(&mut self, name: &[u8]) -> bool {
-        let (step, word) = match name {
-            _ if name.eq_ignore_ascii_case(b"multi") => (1, "MULTI"),
-            _ if name.eq_ignore_ascii_case(b"exec") => (-1, "EXEC"),
-            _ => return true,
-        };
-        self.multi += step;
-        let fits = self.multi == i64::from(step > 0);
-        if !fits {
-            self.set_error(format!("Unexpected {word} in AOF {}", self.path));
-        }
-        fits
-    }
-
-    fn number(&mut self, prefix: u8) -> Part<i64> {
-        self.part_offset = self.at;
-        let line = self.read_line(MAX_NUMBER_LINE)?;
-        let Some((&first, rest)) = line.split_first() else {
-            return Ok(Err(SyntaxError));
-        };
-        if first != prefix {
-            self.set_error(format!("Expected prefix '{}', got: '{}'", prefix as char, printable(&[first])));
-            return Ok(Err(SyntaxError));
-        }
-        let (value, used) = leading_number(rest);
-        let plain = rest.first().is_some_and(u8::is_ascii_digit) && (rest[0] != b'0' || used == 1);
-        self.noncanonical |= !plain || value > i64::from(STRICT_MAX);
-        let end = [rest.get(used), rest.get(used + 1)].map(|byte| byte.copied().unwrap_or(0));
-        Ok(if self.line_end(end) { Ok(value) } else { Err(SyntaxError) })
-    }
-
-    fn string(&mut self) -> Part<Vec<u8>> {
-        let len = part!(self.number(b'$'));
-        let Some(all) = u64::try_from(len).ok().filter(|len| *len <= i64::MAX as u64 - 2).map(|len| len + 2) else {
-            self.set_error(format!("Invalid string length: {len}"));
-            return Ok(Err(SyntaxError));
-        };
-        self.part_offset = self.at;
-        let (mut kept, mut end, mut got) = (Vec::new(), [0, 0], 0);
-        while got < all {
-            let piece = self.input.fill_buf()?;
-            if piece.is_empty() {
-                self.set_error(format!("Expected to read {all} bytes, got {got} bytes"));
-                return Ok(Err(SyntaxError));
+    fn track_transaction(&mut self, name: &[u8]) -> Result<(), Failure> {
+        for (keyword, opens) in [("MULTI", true), ("EXEC", false)] {
+            if name.eq_ignore_ascii_case(keyword.as_bytes()) && replace(&mut self.is_in_transaction, opens) == opens {
+                return Err(Failure::Defect(format!("Unexpected {keyword} in AOF {}", self.path)));
             }
-            let piece = &piece[..piece.len().min(usize::try_from(all - got).unwrap_or(usize::MAX))];
-            kept.extend_from_slice(&piece[..piece.len().min(MAX_STORED_ARG.saturating_sub(kept.len()))]);
-            end = match *piece {
-                [.., a, b] => [a, b],
-                [b] => [end[1], b],
-                [] => end,
-            };
-            let len = piece.len();
-            self.input.consume(len);
-            self.at += len as u64;
-            got += len as u64;
         }
-        kept.truncate(usize::try_from(len).unwrap_or(usize::MAX));
-        Ok(if self.line_end(end) { Ok(kept) } else { Err(SyntaxError) })
+        Ok(())
     }
 
-    fn line_end(&mut self, bytes: [u8; 2]) -> bool {
-        if bytes == *b"\r\n" {
-            self.line += 1;
-            return true;
+    /// Reads a line that consists of `prefix` and a number, and returns the number.
+    fn read_header(&mut self, prefix: u8, noncanonical: &mut bool) -> Result<i64, Failure> {
+        let (&found, rest) = self.read_line(MAX_HEADER)?.split_first().ok_or(Failure::MissingArgument)?;
+        if found != prefix {
+            let (prefix, found) = (char::from(prefix), printable(&[found]));
+            return Err(Failure::Defect(format!("Expected prefix '{prefix}', got: '{found}'")));
         }
-        // Bytes above 127 are sign-extended, to match the output of the C tool.
-        let [a, b] = bytes.map(|byte| byte as i8 as i32 as u32);
-        self.set_error(format!("Expected \\r\\n, got: {a:02x}{b:02x}"));
-        false
+        let (number, used) = num::parse_i64_prefix(rest);
+        let (digits, ending) = rest.split_at(used);
+        require_crlf(ending)?;
+        *noncanonical |= num::parse_u64(digits).is_none_or(|number| number > u64::from(STRICT_MAX));
+        self.line += 1;
+        Ok(number)
     }
 
-    /// Reads up to and including the next line feed, but at most `max` bytes.
-    fn read_line(&mut self, max: usize) -> io::Result<Vec<u8>> {
-        let mut line = Vec::new();
-        (&mut self.input).take(max as u64).read_until(b'\n', &mut line)?;
-        self.at += line.len() as u64;
-        Ok(line)
+    /// Reads an argument of `len` bytes and its line ending. Returns at most `keep` bytes from its start.
+    fn read_argument(&mut self, len: i64, keep: usize) -> Result<Vec<u8>, Failure> {
+        if !(0..=i64::MAX - 2).contains(&len) {
+            return Err(Failure::Defect(format!("Invalid string length: {len}")));
+        }
+        let (len, mut stored) = (len as u64, Vec::new());
+        self.token_at = self.offset;
+        self.text.clear();
+        let kept = len.min(keep as u64);
+        let read = pass_bytes(&mut self.input, kept, |bytes| stored.extend_from_slice(bytes))?
+            + pass_bytes(&mut self.input, len - kept, |_| {})?
+            + pass_bytes(&mut self.input, 2, |bytes| self.text.extend_from_slice(bytes))?;
+        self.offset += read;
+        if read < len + 2 {
+            return Err(Failure::Defect(format!("Expected to read {} bytes, got {read} bytes", len + 2)));
+        }
+        require_crlf(&self.text)?;
+        self.line += 1;
+        Ok(stored)
+    }
+
+    /// Reads up to and including the next LF, but no more than `limit` bytes.
+    fn read_line(&mut self, limit: u64) -> io::Result<&[u8]> {
+        self.token_at = self.offset;
+        self.text.clear();
+        self.offset += (&mut self.input).take(limit).read_until(b'\n', &mut self.text)? as u64;
+        Ok(&self.text)
     }
 }
 
-/// Returns the number at the start of `text` and its length in bytes, or `(0, 0)` if there is none.
-pub fn leading_number(text: &[u8]) -> (i64, usize) {
-    let blanks = text.iter().take_while(|b| **b == b' ' || (9..=13).contains(*b)).count();
-    let sign = usize::from(matches!(text.get(blanks), Some(b'-' | b'+')));
-    let negative = text.get(blanks) == Some(&b'-');
-    let mut value = 0i64;
-    let mut used = 0;
-    for digit in text[blanks + sign..].iter().take_while(|b| b.is_ascii_digit()) {
-        let digit = i64::from(digit - b'0');
-        value = value.saturating_mul(10).saturating_add(if negative { -digit } else { digit });
-        used += 1;
+/// Passes the next `len` bytes to `sink`, in pieces. Returns their number, which is less at the end of the input.
+fn pass_bytes(input: &mut impl BufRead, len: u64, mut sink: impl FnMut(&[u8])) -> io::Result<u64> {
+    let mut part = input.take(len);
+    while let piece @ [_, ..] = part.fill_buf()? {
+        sink(piece);
+        let used = piece.len();
+        part.consume(used);
     }
-    if used == 0 { (0, 0) } else { (value, blanks + sign + used) }
+    Ok(len - part.limit())
+}
+
+fn require_crlf(ending: &[u8]) -> Result<(), Failure> {
+    if ending.starts_with(b"\r\n") {
+        return Ok(());
+    }
+    // The bytes are sign-extended, as in the output of Redis's tool.
+    let [first, second] = [0, 1].map(|at| ending.get(at).map_or(0, |byte| i32::from(byte.cast_signed())));
+    Err(Failure::Defect(format!("Expected \\r\\n, got: {first:02x}{second:02x}")))
 }
 
 #[cfg(test)]
@@ -360,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn leading_number_parses_like_strtol() {
+    fn numbers_may_have_whitespace_signs_and_trailing_text() {
         for (text, value, used) in [
             ("12\r", 12, 2),
             (" +7x", 7, 3),
@@ -369,7 +329,7 @@ mod tests {
             ("-", 0, 0),
             ("99999999999999999999", i64::MAX, 20),
         ] {
-            assert_eq!(leading_number(text.as_bytes()), (value, used), "{text}");
+            assert_eq!(num::parse_i64_prefix(text.as_bytes()), (value, used), "{text}");
         }
     }
 }

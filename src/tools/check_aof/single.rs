@@ -16,6 +16,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use redstart_base::num;
 use redstart_os::sys::file_lock::FileLock;
 use redstart_os::sys::fsync;
 use redstart_store::aof::checksum::{Coverage, Damage};
@@ -23,7 +24,7 @@ use redstart_store::aof::repair;
 use redstart_store::aof::timeline::GAP;
 
 use super::checksums::{self, ChecksumStatus};
-use super::scan::{Command, Event, Scan, leading_number};
+use super::scan::{Command, Event, Scan};
 use super::{Check, CheckError, Mode, Verdict, truncate};
 use crate::check_dump::{self, Extra, Intact};
 use crate::{printable, reason};
@@ -235,7 +236,7 @@ impl Check<'_> {
         let (Mode::Timestamp(limit), Some(rest)) = (self.mode, line.strip_prefix(b"#TS:")) else {
             return Ok(false);
         };
-        let (at, used) = leading_number(rest);
+        let (at, used) = num::parse_i64_prefix(rest);
         if rest.get(used) != Some(&b'\r') {
             return self.fail(format_args!("Invalid timestamp annotation"));
         }
