@@ -21,10 +21,10 @@ mod recover;
 
 use std::fmt;
 
-use redstart_base::{num, quote};
+use redstart_base::{num, quote, text_file};
 
-/// Maximum line length, including the terminator.
-const MAX_LINE: usize = 1024;
+/// The maximum length of a line that describes a file, with its LF.
+const MAX_ENTRY_LEN: usize = 1024;
 /// Prefixes of the manifest lines that name an RDB snapshot with newer data than the AOF, or with the same data. Redis
 /// 7.0 treats these lines as comments.
 const NEWER: &[u8] = b"#newer-snapshot ";
@@ -105,49 +105,68 @@ impl fmt::Display for ManifestError {
 
 impl std::error::Error for ManifestError {}
 
-const INVALID: &str = "Invalid AOF manifest file format";
+impl File {
+    /// Parses a line of keys and values.
+    fn parse(entry: &[u8]) -> Result<File, &'static str> {
+        const MALFORMED: &str = "Invalid AOF manifest file format";
+        let words = quote::split_args(entry).ok_or(MALFORMED)?;
+        let (pairs @ [_, _, _, ..], []) = words.as_chunks::<2>() else { return Err(MALFORMED) };
+        let values = |wanted: &'static [u8]| {
+            pairs.iter().filter(move |[key, _]| key.eq_ignore_ascii_case(wanted)).map(|[_, value]| value)
+        };
+        if values(b"file").flatten().any(|byte| b"/\\".contains(byte)) {
+            return Err("File can't be a path, just a filename");
+        }
+        let name = values(b"file").next_back().ok_or(MALFORMED)?.clone();
+        let seq = values(b"seq").next_back().map(|digits| num::parse_i64_prefix(digits).0);
+        let seq = seq.filter(|seq| *seq != 0).ok_or(MALFORMED)?;
+        let letter = *values(b"type").next_back().and_then(|word| word.first()).ok_or(MALFORMED)?;
+        let kind =
+            [FileKind::Base, FileKind::Obsolete, FileKind::Incr].into_iter().find(|kind| kind.letter() == letter);
+        Ok(File { name, seq, kind: kind.ok_or("Unknown AOF file type")? })
+    }
+}
 
 impl Manifest {
+    /// Parses the text of a manifest. The error describes the first faulty line.
     pub fn parse(text: &[u8]) -> Result<Manifest, ManifestError> {
+        if text.is_empty() {
+            return Err(ManifestError { line_number: 0, line: None, message: "Found an empty AOF manifest" });
+        }
         let mut manifest = Manifest::default();
-        let mut line_number = 0;
-        for line in (Lines { rest: text }) {
-            line_number += 1;
+        for (line_number, line) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
             if line.starts_with(b"#") {
-                manifest.is_snapshot_equal = line.starts_with(EQUAL);
-                let fingerprint = line.strip_prefix(if manifest.is_snapshot_equal { EQUAL } else { NEWER });
-                let fingerprint = fingerprint.and_then(|fingerprint| std::str::from_utf8(trim(fingerprint)).ok());
-                manifest.newer_snapshot = fingerprint.and_then(|fingerprint| u64::from_str_radix(fingerprint, 16).ok());
-                continue;
-            }
-            if !line.contains(&b'\n') {
+                manifest.read_comment(line);
+            } else if line.len() <= MAX_ENTRY_LEN && line.ends_with(b"\n") && !line.contains(&0) {
+                let entry = text_file::trim(&line[..line.len() - 1]);
+                let added = File::parse(entry).and_then(|file| manifest.add(file));
+                added.map_err(|message| ManifestError { line_number, line: Some(entry.to_vec()), message })?;
+            } else {
                 let message = "The AOF manifest file contains too long line";
                 return Err(ManifestError { line_number, line: None, message });
             }
-            let line = trim(line);
-            let added = parse_line(line).and_then(|file| manifest.add(file));
-            added.map_err(|message| ManifestError { line_number, line: Some(line.to_vec()), message })?;
-        }
-        if line_number == 0 {
-            return Err(ManifestError { line_number, line: None, message: "Found an empty AOF manifest" });
         }
         Ok(manifest)
     }
 
+    /// Records the snapshot that `comment` names, or that it names none.
+    fn read_comment(&mut self, comment: &[u8]) {
+        let digits = [NEWER, EQUAL].iter().find_map(|prefix| str::from_utf8(comment.strip_prefix(*prefix)?).ok());
+        self.newer_snapshot = digits.and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok());
+        self.is_snapshot_equal = comment.starts_with(EQUAL);
+    }
+
+    /// Adds a parsed file, unless that would violate an invariant.
     fn add(&mut self, file: File) -> Result<(), &'static str> {
         match file.kind {
             FileKind::Base if self.base.is_some() => return Err("Found duplicate base file information"),
-            FileKind::Base => {
-                self.base_seq = file.seq;
-                self.base = Some(file);
-            }
-            FileKind::Obsolete => self.obsolete.push(file),
-            // `incr_seq` starts at zero, so this also rejects sequence numbers below one.
             FileKind::Incr if file.seq <= self.incr_seq => return Err("Found a non-monotonic sequence number"),
+            FileKind::Base => self.base_seq = self.base.insert(file).seq,
             FileKind::Incr => {
                 self.incr_seq = file.seq;
                 self.incr.push(file);
             }
+            FileKind::Obsolete => self.obsolete.push(file),
         }
         Ok(())
     }
@@ -282,96 +301,6 @@ pub fn temp_base_name(filename: &str) -> String {
 /// Returns the temporary name of an INCR file that is not in the manifest yet.
 pub fn temp_incr_name(filename: &str) -> String {
     format!("temp-{filename}.incr")
-}
-
-/// Iterator over the manifest's lines, including their terminators. As in Redis 7.0, a line longer than `MAX_LINE` is
-/// split into pieces, so the rest of a long comment is parsed as a separate line.
-struct Lines<'a> {
-    rest: &'a [u8],
-}
-
-impl<'a> Iterator for Lines<'a> {
-    type Item = &'a [u8];
-
-    fn next(&mut self) -> Option<&'a [u8]> {
-        if self.rest.is_empty() {
-            return None;
-        }
-        let window = &self.rest[..self.rest.len().min(MAX_LINE)];
-        let len = window.iter().position(|&b| b == b'\n').map_or(window.len(), |i| i + 1);
-        let (line, rest) = self.rest.split_at(len);
-        self.rest = rest;
-        Some(until_nul(line))
-    }
-}
-
-/// Truncates `text` at the first NUL byte, because Redis 7.0 treats it as a C string.
-fn until_nul(text: &[u8]) -> &[u8] {
-    &text[..text.iter().position(|&b| b == 0).unwrap_or(text.len())]
-}
-
-fn trim(mut line: &[u8]) -> &[u8] {
-    let is_blank = |b: &u8| matches!(b, b' ' | b'\t' | b'\r' | b'\n');
-    while let [first, rest @ ..] = line
-        && is_blank(first)
-    {
-        line = rest;
-    }
-    while let [rest @ .., last] = line
-        && is_blank(last)
-    {
-        line = rest;
-    }
-    line
-}
-
-/// Parses a line of key-value pairs. Unknown keys are ignored, and the last value of a repeated key wins.
-fn parse_line(line: &[u8]) -> Result<File, &'static str> {
-    let args = quote::split_args(line).ok_or(INVALID)?;
-    if args.len() < 6 || args.len() % 2 == 1 {
-        return Err(INVALID);
-    }
-    let (mut name, mut seq, mut letter) = (None, 0, 0);
-    for pair in args.chunks_exact(2) {
-        let (word, value) = (until_nul(&pair[0]), until_nul(&pair[1]));
-        if word.eq_ignore_ascii_case(b"file") {
-            if value.iter().any(|b| matches!(b, b'/' | b'\\')) {
-                return Err("File can't be a path, just a filename");
-            }
-            name = Some(value.to_vec());
-        } else if word.eq_ignore_ascii_case(b"seq") {
-            seq = leading_number(value);
-        } else if word.eq_ignore_ascii_case(b"type") {
-            letter = value.first().copied().unwrap_or(0);
-        }
-    }
-    let (Some(name), true, true) = (name, seq != 0, letter != 0) else {
-        return Err(INVALID);
-    };
-    let kind = match letter {
-        b'b' => FileKind::Base,
-        b'h' => FileKind::Obsolete,
-        b'i' => FileKind::Incr,
-        _ => return Err("Unknown AOF file type"),
-    };
-    Ok(File { name, seq, kind })
-}
-
-/// Parses the leading integer of `text` like C's `atoll`. Returns zero if there is none.
-fn leading_number(text: &[u8]) -> i64 {
-    let blanks = text.iter().take_while(|b| **b == b' ' || (9..=13).contains(*b)).count();
-    let (negative, digits) = match &text[blanks..] {
-        [b'-', rest @ ..] => (true, rest),
-        [b'+', rest @ ..] => (false, rest),
-        rest => (false, rest),
-    };
-    let mut value = 0i64;
-    for digit in digits.iter().take_while(|b| b.is_ascii_digit()) {
-        let digit = i64::from(digit - b'0');
-        let digit = if negative { -digit } else { digit };
-        value = value.saturating_mul(10).saturating_add(digit);
-    }
-    value
 }
 
 /// Returns true if `name` must be quoted. This includes names with a single quote, which Redis 7.0 writes unquoted and

@@ -88,10 +88,10 @@ fn lines_are_limited_to_1024_bytes() {
     assert_eq!(error_message(&line(1025)), long);
     assert_eq!(error_message(b"file a seq 1 type b"), long);
     assert_eq!(error_message(b"file a\0 seq 1 type b\n"), long);
-    // The part of a comment beyond the maximum line length is parsed as a separate line.
+    // The limit does not apply to comments.
     let comment = |tail: &str| format!("#{}{tail}", "c".repeat(1023)).into_bytes();
-    assert_eq!(error_message(&comment("\n")), "Invalid AOF manifest file format");
-    assert_eq!(text(&Manifest::parse(&comment("file a seq 1 type b\n")).unwrap()), "file a seq 1 type b\n");
+    assert_eq!(Manifest::parse(&comment("\n")), Ok(Manifest::default()));
+    assert_eq!(Manifest::parse(&comment("file a seq 1 type b\n")), Ok(Manifest::default()));
 }
 
 #[test]
