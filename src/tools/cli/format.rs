@@ -172,57 +172,44 @@ fn separated<'a, T: 'a>(out: &mut Vec<u8>, parts: impl IntoIterator<Item = &'a T
     }
 }
 
+/// Formats a reply as JSON. With `is_quoted`, strings are limited to ASCII.
 fn json(out: &mut Vec<u8>, reply: &Reply, is_quoted: bool) {
+    let string = if is_quoted { ascii_json_string } else { quote::json };
     match reply {
-        Reply::Error(text) => {
-            out.extend_from_slice(b"error:");
-            string(out, text, is_quoted);
-        }
-        Reply::Status(text) | Reply::Bulk(text) | Reply::Verbatim(text) => string(out, text, is_quoted),
         Reply::Nil => out.extend_from_slice(b"null"),
         Reply::Int(_) | Reply::Double(_) | Reply::BigNumber(_) | Reply::Bool(_) => number(out, reply),
-        Reply::Array(parts) | Reply::Set(parts) | Reply::Push(parts) => {
+        Reply::Bulk(text) | Reply::Status(text) | Reply::Verbatim(text) => string(out, text),
+        Reply::Error(text) => {
+            out.extend_from_slice(b"error:");
+            string(out, text);
+        }
+        Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
             out.push(b'[');
-            separated(out, parts, |out, part| json(out, part, is_quoted));
+            separated(out, items, |out, item| json(out, item, is_quoted));
             out.push(b']');
         }
-        Reply::Map(parts) => {
+        Reply::Map(items) => {
             out.push(b'{');
-            let pairs: Vec<&[Reply]> = parts.chunks(2).collect();
-            separated(out, &pairs, |out, pair| {
-                json_key(out, &pair[0], is_quoted);
+            separated(out, items.as_chunks::<2>().0, |out, [key, value]| {
+                // JSON allows only strings as keys.
+                let is_string = matches!(key, Reply::Bulk(_) | Reply::Status(_) | Reply::Verbatim(_));
+                let added_quote = (!is_string).then_some(b'"');
+                out.extend(added_quote);
+                json(out, key, is_quoted);
+                out.extend(added_quote);
                 out.push(b':');
-                json(out, &pair[1], is_quoted);
+                json(out, value, is_quoted);
             });
             out.push(b'}');
         }
     }
 }
 
-/// Formats a key of a JSON object, adding quotes if it is not a string.
-fn json_key(out: &mut Vec<u8>, key: &Reply, is_quoted: bool) {
-    let mut text = Vec::new();
-    json(&mut text, key, is_quoted);
-    match text.first() {
-        Some(b'"') => out.append(&mut text),
-        _ => {
-            out.push(b'"');
-            out.append(&mut text);
-            out.push(b'"');
-        }
-    }
-}
-
-fn string(out: &mut Vec<u8>, text: &[u8], is_quoted: bool) {
-    if is_quoted {
-        let mut quoted = Vec::new();
-        quote::repr(&mut quoted, text);
-        for byte in quoted {
-            out.extend_from_slice(if byte == b'\\' { b"\\\\" } else { std::slice::from_ref(&byte) });
-        }
-        return;
-    }
-    quote::json(out, text);
+/// Appends the quoted form of `text`, with each backslash doubled so that a JSON parser preserves the escapes.
+fn ascii_json_string(out: &mut Vec<u8>, text: &[u8]) {
+    let mut quoted = Vec::new();
+    quote::repr(&mut quoted, text);
+    out.extend(quoted.into_iter().flat_map(|byte| std::iter::repeat_n(byte, if byte == b'\\' { 2 } else { 1 })));
 }
 
 /// Formats a push message. In the standard format, an invalidation message is printed as one special line.
