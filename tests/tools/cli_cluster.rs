@@ -310,16 +310,16 @@ fn moves_slots(nodes: &Nodes, method: &[&str]) {
     let (new, rebalance) = (nodes.0[3].id(), ["rebalance", &first, "--cluster-threshold", "1"]);
     let result = nodes.run_ok(&[&rebalance[..], &["--cluster-simulate", "--verbose"]].concat());
     assert!(
-        result.contains("Rebalancing across 3 nodes") && result.contains(&format!("{first} balance is 120 slots\n"))
+        result.contains("Rebalancing across 3 nodes") && result.contains(&format!("{first} balance is 119 slots\n"))
     );
     let weight = format!("{}=.01", &new[..9]);
     nodes.run_ok(&[&rebalance[..], &["--cluster-use-empty-primaries", "--cluster-weight", &weight], method].concat());
     nodes.wait_until_agreed();
-    assert!(nodes.run_ok(&["info", &first]).contains(" 54 slots"));
+    assert!(nodes.run_ok(&["info", &first]).contains(" 55 slots"));
     assert_eq!(summary(nodes), EXPECTED);
     // A master that loses all its slots becomes a replica of their new owner and can be removed.
     let pair = ["reshard", &first, "--cluster-from", &new, "--cluster-to", &ids[1]];
-    nodes.run_ok(&[&pair[..], &["--cluster-slots", "54", "--cluster-yes"], method].concat());
+    nodes.run_ok(&[&pair[..], &["--cluster-slots", "55", "--cluster-yes"], method].concat());
     nodes.wait_until_agreed();
     assert_eq!(summary(nodes)[..8], EXPECTED[..8]);
     nodes.run_ok(&["del-node", &first, &new]);

@@ -18,21 +18,14 @@ use super::topology::Cluster;
 use crate::cli::CliError;
 use crate::cli::options::{parse_float, parse_int};
 
-/// Chooses `count` slots to move and returns each with the index of its master. Every source contributes in proportion
-/// to its size, lowest slots first.
+/// Chooses up to `count` slots, each with its source. The sources give in proportion to the slots that they own.
 fn plan(cluster: &Cluster<'_>, sources: &[usize], count: usize) -> Vec<(usize, Slot)> {
-    let size = |at: usize| cluster.nodes[at].myself.slots.len();
-    let total: usize = sources.iter().map(|at| size(*at)).sum();
-    let mut sorted = sources.to_vec();
-    sorted.sort_by_key(|at| std::cmp::Reverse(size(*at)));
-    let mut moved = Vec::new();
-    for (number, at) in sorted.into_iter().enumerate() {
-        let share = count as f32 / total as f32 * size(at) as f32;
-        let share = if number == 0 { share.ceil() } else { share.floor() } as usize;
-        let most = share.min(count - moved.len());
-        moved.extend(cluster.nodes[at].myself.slots.iter().take(most).map(|slot| (at, slot)));
-    }
-    moved
+    let mut sources = sources.to_vec();
+    sources.sort_by_key(|at| std::cmp::Reverse(cluster.nodes[*at].myself.slots.len()));
+    let owned = sources.iter().map(|at| cluster.nodes[*at].myself.slots.len());
+    let sizes: Vec<(usize, f32)> = owned.clone().map(|slots| (slots, slots as f32)).collect();
+    let shares = apportion(count.min(owned.sum()), &sizes);
+    sources.iter().zip(shares).flat_map(|(at, share)| cluster.lowest_slots(*at, share)).collect()
 }
 
 impl Cluster<'_> {
@@ -236,60 +229,67 @@ impl Cluster<'_> {
         if !self.options.cluster.simulate {
             self.wait_for_new_nodes()?;
         }
-        self.even_out(&mut nodes)
+        self.even_out(&nodes)
     }
 
-    /// Moves slots from the masters with the largest surplus to those with the largest deficit. `nodes` must be sorted
-    /// by ascending surplus.
-    fn even_out(&mut self, nodes: &mut [(usize, i64)]) -> Result<i32, CliError> {
-        let (mut taker, mut giver) = (0, nodes.len().saturating_sub(1));
+    /// Moves the surplus slots of `nodes` to those with a deficit. All surplus slots form one sequence, of which each
+    /// receiver takes the next part, so there are fewer transfers than masters (the northwest corner rule).
+    fn even_out(&mut self, nodes: &[(usize, i64)]) -> Result<i32, CliError> {
+        let positive = |count: i64| usize::try_from(count).unwrap_or(0);
+        let offered = nodes.iter().rev().flat_map(|(at, surplus)| self.lowest_slots(*at, positive(*surplus)));
+        let targets = nodes.iter().flat_map(|(at, surplus)| std::iter::repeat_n(*at, positive(-surplus)));
+        let moves: Vec<_> = offered.zip(targets).map(|((source, slot), target)| ((source, target), slot)).collect();
         let stop = StopRequest::watch()?;
-        while taker < giver {
-            let ((target, deficit), (source, surplus)) = (nodes[taker], nodes[giver]);
-            let count = deficit.abs().min(surplus.abs());
-            if count > 0 {
-                let (from, to) = (&self.nodes[source].addr, &self.nodes[target].addr);
-                output::line(format!("Moving {count} slots from {from} to {to}"));
-                let slots: Vec<Slot> =
-                    plan(self, &[source], count as usize).into_iter().map(|(_, slot)| slot).collect();
-                match self.options.cluster.simulate {
-                    true => output::partial_line("#".repeat(slots.len())),
-                    false => self.transfer_slots(source, target, &slots, Progress::Slots, &stop)?,
-                }
-                output::line("");
+        for transfer in moves.chunk_by(|(a, _), (b, _)| a == b) {
+            let ((source, target), _) = transfer[0];
+            let slots: Vec<Slot> = transfer.iter().map(|(_, slot)| *slot).collect();
+            let (from, to) = (&self.nodes[source].addr, &self.nodes[target].addr);
+            output::line(format!("Moving {} slots from {from} to {to}", slots.len()));
+            if self.options.cluster.simulate {
+                output::partial_line("#".repeat(slots.len()));
+            } else {
+                self.transfer_slots(source, target, &slots, Progress::Slots, &stop)?;
             }
-            nodes[taker].1 += count;
-            nodes[giver].1 -= count;
-            taker += usize::from(nodes[taker].1 == 0);
-            giver -= usize::from(nodes[giver].1 == 0);
+            output::line("");
         }
         Ok(0)
     }
+
+    /// Returns the `count` lowest slots of the master `at`, each paired with `at`.
+    fn lowest_slots(&self, at: usize, count: usize) -> impl Iterator<Item = (usize, Slot)> {
+        self.nodes[at].myself.slots.iter().take(count).map(move |slot| (at, slot))
+    }
 }
 
-/// Returns each master's slot surplus (negative for a deficit), given its slot count and weight. Returns `None` if all
-/// are within `threshold` percent of their share.
+/// Takes the slot count and the weight of each master, and returns the number of slots that each has above its share.
+/// Returns `None` if no master is further than `threshold` percent from its share.
 pub fn balance(masters: &[(usize, f32)], threshold: f32) -> Option<Vec<i64>> {
-    let total: f32 = masters.iter().map(|(_, weight)| weight).sum();
-    let share = |weight: f32| (SLOTS as f32 / total * weight) as i64;
-    let is_off = |(slots, weight): &(usize, f32)| match *slots {
-        0 => share(*weight) > 1,
-        slots => (100.0 - 100.0 * share(*weight) as f64 / slots as f64).abs() > f64::from(threshold),
+    let shares = apportion(SLOTS, masters);
+    let counts = || masters.iter().map(|(owned, _)| *owned).zip(shares.iter().copied());
+    let is_uneven = |(owned, share): (usize, usize)| match owned {
+        0 => share >= 2,
+        _ => 100.0 * owned.abs_diff(share) as f64 > f64::from(threshold) * owned as f64,
     };
-    if total <= 0.0 || threshold <= 0.0 || !masters.iter().any(is_off) {
-        return None;
+    let is_due = threshold > 0.0 && shares.iter().any(|share| *share > 0) && counts().any(is_uneven);
+    is_due.then(|| counts().map(|(owned, share)| owned as i64 - share as i64).collect())
+}
+
+/// Divides `total` by weight, with the largest remainder method (Hamilton's method). Of two masters with equal
+/// remainders, the one that owns more slots is rounded up, so that a balanced cluster stays as it is.
+fn apportion(total: usize, masters: &[(usize, f32)]) -> Vec<usize> {
+    let weights = masters.iter().map(|(_, weight)| f64::from(weight.min(f32::MAX)));
+    let sum: f64 = weights.clone().sum();
+    if sum <= 0.0 {
+        return vec![0; masters.len()];
     }
-    let mut surplus: Vec<i64> = masters.iter().map(|(slots, weight)| *slots as i64 - share(*weight)).collect();
-    // Each master's slot share was rounded down. Give the leftover slots to the masters that have no surplus, but
-    // never to one with weight 0, such as a witness.
-    let leftover = usize::try_from(surplus.iter().sum::<i64>()).unwrap_or(0);
-    let weighted = (0..masters.len()).filter(|at| masters[*at].1 > 0.0);
-    let (without_surplus, with_surplus): (Vec<usize>, Vec<usize>) = weighted.partition(|at| surplus[*at] <= 0);
-    let receivers = if without_surplus.is_empty() { with_surplus } else { without_surplus };
-    for at in receivers.into_iter().cycle().take(leftover) {
-        surplus[at] -= 1;
+    let quotas: Vec<f64> = weights.map(|weight| total as f64 * weight / sum).collect();
+    let mut shares: Vec<usize> = quotas.iter().map(|quota| *quota as usize).collect();
+    let mut order: Vec<usize> = (0..masters.len()).collect();
+    order.sort_by(|&a, &b| quotas[b].fract().total_cmp(&quotas[a].fract()).then(masters[b].0.cmp(&masters[a].0)));
+    for at in order.into_iter().take(total - shares.iter().sum::<usize>()) {
+        shares[at] += 1;
     }
-    Some(surplus)
+    shares
 }
 
 #[cfg(test)]
@@ -300,11 +300,27 @@ mod tests {
     fn slots_are_spread_by_weight() {
         assert_eq!(balance(&[(5461, 1.0), (5462, 1.0), (5461, 1.0)], 2.0), None);
         assert_eq!(balance(&[(16384, 1.0), (0, 1.0)], 2.0), Some(vec![8192, -8192]));
-        // The slot left over by rounding goes to a master that has too few slots.
-        assert_eq!(balance(&[(16384, 1.0), (0, 1.0), (0, 1.0)], 2.0), Some(vec![10923, -5462, -5461]));
+        // The slot left over by rounding goes to the master that has the most slots.
+        assert_eq!(balance(&[(16384, 1.0), (0, 1.0), (0, 1.0)], 2.0), Some(vec![10922, -5461, -5461]));
         assert_eq!(balance(&[(8192, 0.0), (8192, 1.0)], 2.0), Some(vec![8192, -8192]));
         let with_witness = [(8192, 1.0), (8192, 1.0), (0, 0.0), (0, 1.0)];
-        assert_eq!(balance(&with_witness, 2.0), Some(vec![2731, 2731, 0, -5462]));
+        assert_eq!(balance(&with_witness, 2.0), Some(vec![2730, 2731, 0, -5461]));
         assert_eq!(balance(&[(16384, 0.0)], 2.0), None);
+        assert_eq!(balance(&[(16384, 1.0), (0, 1.0)], 0.0), None);
+        assert_eq!(balance(&[(8192, f32::INFINITY), (8192, 1.0)], 2.0), Some(vec![-8192, 8192]));
+    }
+
+    #[test]
+    fn rebalance_assigns_all_slots_and_is_not_due_again() {
+        let mut rng = redstart_base::rng::Rng::new(1);
+        for _ in 0..1000 {
+            let mut masters = vec![(SLOTS, 1.0)];
+            masters.extend((0..rng.below(40)).map(|_| (0, rng.below(4) as f32 / 3.0)));
+            let shares = apportion(SLOTS, &masters);
+            assert_eq!(shares.iter().sum::<usize>(), SLOTS);
+            let after: Vec<_> = shares.into_iter().zip(masters).map(|(share, (_, weight))| (share, weight)).collect();
+            assert!(after.iter().all(|(share, weight)| (*share == 0) == (*weight == 0.0)), "{after:?}");
+            assert_eq!(balance(&after, 0.001), None, "{after:?}");
+        }
     }
 }
