@@ -264,6 +264,14 @@ fn streaming_modes_keep_printing() {
 }
 
 #[test]
+fn latency_dist_prints_rows_and_repeats_its_legend() {
+    let server = Server::start();
+    assert_streams(&server, &["--latency-dist", "-i", "0.001"], "Share of samples", || {});
+    // A row of one sample has one cell in the brightest shade.
+    assert_streams(&server, &["--latency-dist", "--mono", "-i", "0.001"], "231m \x1b[0m\x1b[48;5;16m", || {});
+}
+
+#[test]
 fn cli_reconnects_after_server_restart() {
     let mut server = Server::start();
     let mut cli = Command::new(CLI)

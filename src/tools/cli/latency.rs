@@ -75,82 +75,53 @@ pub fn run(options: &Options, is_history: bool) -> Result<i32, CliError> {
     }
 }
 
-/// The characters of the spectrum, each with its upper latency bound in microseconds. The last one has no bound.
-const BUCKETS: &[(char, u64)] = &[
-    ('.', 10),
-    ('-', 125),
-    ('*', 250),
-    ('#', 500),
-    ('1', 1_000),
-    ('2', 2_000),
-    ('3', 3_000),
-    ('4', 4_000),
-    ('5', 5_000),
-    ('6', 6_000),
-    ('7', 7_000),
-    ('8', 8_000),
-    ('9', 9_000),
-    ('A', 10_000),
-    ('B', 20_000),
-    ('C', 30_000),
-    ('D', 40_000),
-    ('E', 50_000),
-    ('F', 100_000),
-    ('G', 200_000),
-    ('H', 300_000),
-    ('I', 400_000),
-    ('J', 500_000),
-    ('K', 1_000_000),
-    ('L', 2_000_000),
-    ('M', 4_000_000),
-    ('N', 8_000_000),
-    ('O', 16_000_000),
-    ('P', 30_000_000),
-    ('Q', 60_000_000),
-    ('?', u64::MAX),
-];
+/// The labels of the heat map's logarithmic axis, one for each power of ten.
+const DECADES: [&str; 8] = ["10us", "100us", "1ms", "10ms", "100ms", "1s", "10s", "100s"];
+const COLUMNS_PER_DECADE: usize = 8;
+const COLUMNS: usize = (DECADES.len() - 1) * COLUMNS_PER_DECADE + 1;
+/// For each shade of a cell: the largest percentage of the samples that it stands for, and its colour and its grey in
+/// the terminal's palette of 256.
+const SHADES: [(u64, u8, u8); 6] =
+    [(0, 16, 16), (2, 25, 239), (10, 37, 243), (25, 76, 247), (50, 220, 251), (100, 202, 231)];
+/// With the two lines of the legend, this many rows fit on a screen of 24 lines.
+const ROWS_PER_LEGEND: usize = 20;
 
-/// The terminal colours for a bucket's share of the samples, from 0 to 100%.
-const PALETTE: &[u8] = &[0, 233, 234, 235, 237, 239, 241, 243, 245, 247, 144, 143, 142, 184, 226, 214, 208, 202, 196];
-/// The greyscale palette for `--mono`.
-const GREYS: &[u8] = &[0, 233, 234, 235, 237, 239, 241, 243, 245, 247, 249, 251, 253];
-
-const LEGEND: &str = "\
----------------------------------------------
-. - * #          .01 .125 .25 .5 milliseconds
-1,2,3,...,9      from 1 to 9     milliseconds
-A,B,C,D,E        10,20,30,40,50  milliseconds
-F,G,H,I,J        .1,.2,.3,.4,.5       seconds
-K,L,M,N,O,P,Q,?  1,2,4,8,16,30,60,>60 seconds
-From 0 to 100%: ";
-
+/// Runs `--latency-dist`, which prints one row of a heat map per interval.
 pub fn spectrum(options: &Options) -> Result<i32, CliError> {
     let span = Duration::from_micros(if options.interval_us == 0 { 1_000_000 } else { options.interval_us });
     let (mut client, mut out) = (connect(options)?, io::stdout().lock());
-    let palette = if options.monochrome { GREYS } else { PALETTE };
-    let (mut counts, mut begun, mut lines) = (vec![0u64; BUCKETS.len()], Instant::now(), 0);
     loop {
-        let sent_at = Instant::now();
-        client.call(&[b"PING"])?;
-        let us = sent_at.elapsed().as_micros() as u64;
-        counts[BUCKETS.iter().position(|(_, max)| us <= *max).unwrap_or_default()] += 1;
-        if begun.elapsed() > span {
-            if lines % 20 == 0 {
-                let colours: String = palette.iter().map(|colour| format!("\x1b[48;5;{colour}m ")).collect();
-                writeln!(out, "{LEGEND}{colours}\x1b[0m\n{}", &LEGEND[..45])?;
+        writeln!(out, "{}", legend(options.monochrome))?;
+        for _ in 0..ROWS_PER_LEGEND {
+            let (mut counts, begun) = ([0; COLUMNS], Instant::now());
+            while begun.elapsed() < span || counts == [0; COLUMNS] {
+                let sent_at = Instant::now();
+                client.call(&[b"PING"])?;
+                counts[column(sent_at.elapsed())] += 1;
+                thread::sleep(SAMPLE_INTERVAL);
             }
-            let total: u64 = counts.iter().sum();
-            write!(out, "\x1b[38;5;0m")?;
-            for ((letter, _), count) in BUCKETS.iter().zip(&mut counts) {
-                let shade = (*count as f64 / total as f64 * (palette.len() - 1) as f64).ceil();
-                write!(out, "\x1b[48;5;{}m{letter}", palette[shade as usize])?;
-                *count = 0;
-            }
-            writeln!(out, "\x1b[0m")?;
-            (begun, lines) = (Instant::now(), lines + 1);
+            let total = counts.iter().sum();
+            writeln!(out, "{}", counts.map(|count| cell(count, total, options.monochrome)).concat())?;
         }
-        thread::sleep(SAMPLE_INTERVAL);
     }
+}
+
+/// Returns the column for `latency`. The outermost columns include everything beyond them.
+fn column(latency: Duration) -> usize {
+    let decades = (latency.as_nanos() as f64 / 10_000.0).max(1.0).log10();
+    ((decades * COLUMNS_PER_DECADE as f64) as usize).min(COLUMNS - 1)
+}
+
+/// Returns a space whose background shows the share of `count` in `total`.
+fn cell(count: u64, total: u64, is_grey: bool) -> String {
+    let (_, colour, grey) = SHADES[SHADES.partition_point(|(percent, ..)| percent * total < count * 100)];
+    format!("\x1b[48;5;{}m \x1b[0m", if is_grey { grey } else { colour })
+}
+
+fn legend(is_grey: bool) -> String {
+    let shades = SHADES.map(|(percent, ..)| format!("{} {percent}%", cell(percent, 100, is_grey))).join("  ");
+    let axis = DECADES.map(|label| format!("{:COLUMNS_PER_DECADE$}", format!("|{label}"))).concat();
+    format!("Share of samples, up to: {shades}\n{}", axis.trim_end())
 }
 
 /// Runs a busy loop and reports the longest gap, during which the kernel ran something else.
@@ -178,4 +149,25 @@ pub fn intrinsic(seconds: u64) -> Result<i32, CliError> {
     )?;
     writeln!(out, "Worst run took {times:.0}x longer than the average latency.")?;
     Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn latency_dist_columns_match_the_axis() {
+        let axis = legend(false).lines().last().unwrap().to_owned();
+        for (us, label) in [(0, "|10us"), (11, "|10us"), (1100, "|1ms"), (1_100_000, "|1s"), (u64::MAX, "|100s")] {
+            assert!(axis[column(Duration::from_micros(us))..].starts_with(label), "{us}");
+        }
+    }
+
+    #[test]
+    fn latency_dist_shows_a_single_sample() {
+        for is_grey in [false, true] {
+            let [none, one, all] = [0, 1, 100_000].map(|count| cell(count, 100_000, is_grey));
+            assert!(none != one && one != all && all.ends_with("\x1b[0m"));
+        }
+    }
 }
