@@ -272,6 +272,16 @@ fn latency_dist_prints_rows_and_repeats_its_legend() {
 }
 
 #[test]
+fn lru_test_reports_hits_and_continues_after_errors() {
+    let server = Server::start();
+    server.call(&["config", "set", "maxmemory", "1"]);
+    assert_streams(&server, &["--lru-test", "1"], " Gets/sec | Hits: 0 (0.00%) | Misses: ", || {});
+    server.call(&["config", "set", "maxmemory", "0"]);
+    assert_streams(&server, &["--lru-test", "1"], " (100.00%) | Misses: 0 (0.00%)", || {});
+    assert_eq!(server.call(&["keys", "*"]), "lru:1\n");
+}
+
+#[test]
 fn cli_reconnects_after_server_restart() {
     let mut server = Server::start();
     let mut cli = Command::new(CLI)

@@ -84,48 +84,46 @@ fn size(bytes: i64) -> String {
     }
 }
 
-const PIPELINE: usize = 250;
+/// The number of SETs, and of GETs, in one pipeline of `--lru-test`.
+const PAIRS_PER_PIPELINE: usize = 200;
 
-/// Writes and reads `lru:N` keys with a power-law distribution, and prints the hit rate every second.
+/// Runs `--lru-test`, which writes and reads random keys, and reports the hit rate every second.
 pub fn lru_test(options: &Options, keys: u64) -> Result<i32, CliError> {
     let (mut client, mut out) = (connect(options)?, io::stdout().lock());
     let mut rng = Rng::new(clock::monotonic_ns());
-    let mut key = move || format!("lru:{}", by_power_law(keys, rng.below(1 << 53) as f64 / (1u64 << 53) as f64));
+    let mut random_key = || format!("lru:{}", skewed_number(&mut rng, keys));
     loop {
-        let (begun, mut hits, mut misses) = (Instant::now(), 0u64, 0u64);
+        let (mut hits, mut misses, begun) = (0u64, 0u64, Instant::now());
         while begun.elapsed() < Duration::from_secs(1) {
-            for writes in [true, false] {
-                let mut requests = Vec::new();
-                for _ in 0..PIPELINE {
-                    let key = key();
-                    let write: &[&[u8]] = &[b"SET", key.as_bytes(), b"val"];
-                    let read: &[&[u8]] = &[b"GET", key.as_bytes()];
-                    encode::request(&mut requests, if writes { write } else { read }.iter().copied());
-                }
-                client.send_bytes(&requests)?;
-                for _ in 0..PIPELINE {
-                    match client.read()? {
-                        Reply::Error(text) => eprint_line(format_args!("{}", String::from_utf8_lossy(&text))),
-                        _ if writes => {}
-                        Reply::Nil => misses += 1,
-                        _ => hits += 1,
-                    }
+            let mut pipeline = Vec::new();
+            for _ in 0..PAIRS_PER_PIPELINE {
+                encode::request(&mut pipeline, ["SET", &random_key(), "value"].into_iter().map(str::as_bytes));
+                encode::request(&mut pipeline, ["GET", &random_key()].into_iter().map(str::as_bytes));
+            }
+            client.send_bytes(&pipeline)?;
+            for _ in 0..2 * PAIRS_PER_PIPELINE {
+                match client.read()? {
+                    Reply::Bulk(_) => hits += 1,
+                    Reply::Nil => misses += 1,
+                    Reply::Error(text) => eprint_line(String::from_utf8_lossy(&text)),
+                    _ => {}
                 }
             }
         }
         let gets = hits + misses;
-        let part = |of: u64| 100.0 * of as f64 / gets.max(1) as f64;
-        writeln!(out, "{gets} Gets/sec | Hits: {hits} ({:.2}%) | Misses: {misses} ({:.2}%)", part(hits), part(misses))?;
+        let share = |count: u64| format!("{count} ({:.2}%)", 100.0 * count as f64 / gets.max(1) as f64);
+        writeln!(out, "{gets} Gets/sec | Hits: {} | Misses: {}", share(hits), share(misses))?;
         out.flush()?;
     }
 }
 
-/// Maps `uniform`, which is between 0 and 1, to a number from 1 to `max` with a power-law distribution that favours
-/// small numbers.
-fn by_power_law(max: u64, uniform: f64) -> u64 {
-    const POWER: f64 = 7.2;
-    let most = ((max + 1) as f64).powf(POWER);
-    max + 1 - (((most - 1.0) * uniform + 1.0).powf(1.0 / POWER) as u64).clamp(1, max.max(1))
+/// Draws a number from 1 to `max` from a truncated exponential distribution, by inverse transform sampling.
+fn skewed_number(rng: &mut Rng, max: u64) -> u64 {
+    // With this rate, the lowest fifth of the range gets 1 - e^(-8/5), or 80%, of the draws.
+    const RATE: f64 = 8.0;
+    let uniform = rng.next_u64() as f64 / u64::MAX as f64;
+    let fraction = -(uniform * (-RATE).exp_m1()).ln_1p() / RATE;
+    ((fraction * max as f64).ceil() as u64).clamp(1, max.max(1))
 }
 
 #[cfg(test)]
@@ -144,8 +142,11 @@ mod tests {
     }
 
     #[test]
-    fn power_law_favours_small_numbers() {
-        assert_eq!([by_power_law(1000, 0.0), by_power_law(1000, 0.9999999)], [1000, 1]);
-        assert!(by_power_law(1000, 0.5) < 150);
+    fn lru_test_favours_small_numbers() {
+        let mut rng = Rng::new(1);
+        let draws: Vec<u64> = (0..100_000).map(|_| skewed_number(&mut rng, 1000)).collect();
+        let percent_up_to = |limit| draws.iter().filter(|number| (1..=limit).contains(*number)).count() / 1000;
+        assert!(matches!([100, 200, 1000].map(percent_up_to), [54..=55, 79..=80, 100]));
+        assert_eq!([0, 1].map(|max| skewed_number(&mut rng, max)), [1, 1]);
     }
 }
