@@ -125,15 +125,13 @@ impl Debugger {
         self.lines.push(line.into());
     }
 
-    /// Buffers a line that contains a value, truncated to `max_len`.
-    fn log_truncated(&mut self, mut line: Vec<u8>) {
-        let truncated = self.max_len > 0 && line.len() > self.max_len;
-        if truncated {
-            line.truncate(self.max_len);
-            line.extend_from_slice(b" ...");
+    /// Logs at most `max_len` bytes of `line`.
+    fn log_truncated(&mut self, line: Vec<u8>) {
+        if self.max_len == 0 || line.len() <= self.max_len {
+            return self.log(line);
         }
-        self.log(line);
-        if truncated && !std::mem::replace(&mut self.hinted, true) {
+        self.log([&line[..self.max_len], b" ..."].concat());
+        if !std::mem::replace(&mut self.hinted, true) {
             self.log("<hint> The above reply was trimmed. Use 'maxlen 0' to disable trimming.");
         }
     }
@@ -375,40 +373,38 @@ fn trace(lua: &Lua) {
     }
 }
 
-fn print_all(lua: &Lua) -> mlua::Result<()> {
-    let mut any = false;
-    let mut index = 1;
-    while let Some((name, value)) = frames::local(lua, SCRIPT, 0, index)? {
-        index += 1;
-        // Skip Lua's internal temporaries.
-        if name.contains("(*temporary)") {
-            continue;
+/// Returns the local variables of the script's `frame`-th active function, in order of declaration.
+fn locals(lua: &Lua, frame: usize) -> mlua::Result<Vec<(String, Value)>> {
+    let slots = (1..).map_while(|index| frames::local(lua, SCRIPT, frame, index).transpose());
+    slots.filter(|slot| !matches!(slot, Ok((name, _)) if name == "(*temporary)")).collect()
+}
+
+/// Returns the value of the innermost local variable called `name`, or else of the global KEYS or ARGV.
+fn variable(lua: &Lua, name: &[u8]) -> mlua::Result<Option<Value>> {
+    for frame in 0..script_frames(lua).len() {
+        if let Some((_, value)) = locals(lua, frame)?.into_iter().find(|(local, _)| local.as_bytes() == name) {
+            return Ok(Some(value));
         }
-        any = true;
-        log_value(lua, format!("<value> {name} = "), &value);
     }
-    if !any {
-        with_debugger(lua, |debugger| debugger.log("No local variables in the current context."));
+    let global = ["KEYS", "ARGV"].into_iter().find(|global| global.as_bytes() == name);
+    global.map(|global| lua.globals().get(global)).transpose()
+}
+
+fn print(lua: &Lua, name: &[u8]) -> mlua::Result<()> {
+    match variable(lua, name)? {
+        Some(value) => log_value(lua, "<value> ".to_owned(), &value),
+        None => _ = with_debugger(lua, |debugger| debugger.log("No such variable.")),
     }
     Ok(())
 }
 
-fn print(lua: &Lua, wanted: &[u8]) -> mlua::Result<()> {
-    for frame in 0..script_frames(lua).len() {
-        let mut index = 1;
-        while let Some((name, value)) = frames::local(lua, SCRIPT, frame, index)? {
-            index += 1;
-            if name.as_bytes() == wanted {
-                log_value(lua, "<value> ".to_owned(), &value);
-                return Ok(());
-            }
-        }
+fn print_all(lua: &Lua) -> mlua::Result<()> {
+    let variables = locals(lua, 0)?;
+    if variables.is_empty() {
+        with_debugger(lua, |debugger| debugger.log("No local variables in the current context."));
     }
-    match wanted {
-        b"KEYS" | b"ARGV" => log_value(lua, "<value> ".to_owned(), &lua.globals().get(lua.create_string(wanted)?)?),
-        _ => {
-            with_debugger(lua, |debugger| debugger.log("No such variable."));
-        }
+    for (name, value) in variables {
+        log_value(lua, format!("<value> {name} = "), &value);
     }
     Ok(())
 }

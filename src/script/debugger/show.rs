@@ -64,53 +64,39 @@ fn table(lua: &Lua, out: &mut Vec<u8>, table: &mlua::Table, depth: usize) {
     out.push(b'}');
 }
 
-/// Appends the first RESP reply in `reply` and returns the remaining bytes.
-pub fn reply<'a>(out: &mut Vec<u8>, reply: &'a [u8]) -> &'a [u8] {
-    let Ok(Some((element, rest))) = reader::next(reply) else {
-        out.extend_from_slice(b"NULL");
-        return b"";
-    };
+/// Appends the first reply in `resp` as readable text, and returns the bytes after it.
+pub fn reply<'a>(out: &mut Vec<u8>, resp: &'a [u8]) -> &'a [u8] {
+    let (element, rest) = reader::next(resp).ok().flatten().unwrap_or((Element::NullBulk, &[]));
     match element {
+        Element::Array(len) | Element::Push(len) => return aggregate(out, rest, len, ["[", "]"], &[","]),
+        Element::Set(len) => return aggregate(out, rest, len, ["~(", ")"], &[","]),
+        Element::Map(pairs) => return aggregate(out, rest, 2 * pairs, ["{", "}"], &[" => ", ","]),
+        // An attribute precedes the reply that it describes, and is not shown.
+        Element::Attribute(pairs) => {
+            return reply(out, (0..2 * pairs).fold(rest, |rest, _| reply(&mut Vec::new(), rest)));
+        }
         Element::Int(value) => num::write_i64(out, value),
+        Element::Double(digits) => out.extend([b"(double) ", digits].concat()),
+        Element::BigNumber(digits) => out.extend(digits),
+        Element::Bulk(text) | Element::Verbatim { text, .. } => repr(out, text),
         Element::Status(text) => repr(out, &[b"+", text].concat()),
         Element::Error(text) => repr(out, &[b"-", text].concat()),
-        Element::Bulk(text) => repr(out, text),
-        Element::Array(len) => return list(out, rest, len, (b"[", b"]")),
-        Element::Set(len) => return list(out, rest, len, (b"~(", b")")),
-        Element::Map(len) => return map(out, rest, len),
-        Element::NullBulk | Element::NullArray => out.extend_from_slice(b"NULL"),
-        Element::Null => out.extend_from_slice(b"(null)"),
-        Element::Boolean(value) => out.extend_from_slice(if value { b"#true" } else { b"#false" }),
-        Element::Double(text) => out.extend_from_slice(&[b"(double) ", text].concat()),
-        // As in Redis 7.0, big numbers and verbatim strings are not printed.
-        _ => {}
+        Element::Boolean(value) => out.extend(format!("#{value}").bytes()),
+        Element::Null => out.extend(b"(null)"),
+        Element::NullBulk | Element::NullArray => out.extend(b"NULL"),
     }
     rest
 }
 
-fn list<'a>(out: &mut Vec<u8>, mut rest: &'a [u8], len: usize, (open, close): (&[u8], &[u8])) -> &'a [u8] {
-    out.extend_from_slice(open);
-    for i in 0..len {
-        if i > 0 {
-            out.push(b',');
-        }
-        rest = reply(out, rest);
-    }
-    out.extend_from_slice(close);
-    rest
-}
-
-fn map<'a>(out: &mut Vec<u8>, mut rest: &'a [u8], len: usize) -> &'a [u8] {
-    out.push(b'{');
-    for i in 0..len {
-        if i > 0 {
-            out.push(b',');
-        }
-        rest = reply(out, rest);
-        out.extend_from_slice(b" => ");
-        rest = reply(out, rest);
-    }
-    out.push(b'}');
+/// Appends `len` replies between `brackets`, using the `separators` in turn. Returns the bytes after them.
+fn aggregate<'a>(out: &mut Vec<u8>, resp: &'a [u8], len: usize, brackets: [&str; 2], separators: &[&str]) -> &'a [u8] {
+    out.extend(brackets[0].bytes());
+    let before_each = [""].iter().chain(separators.iter().cycle()).take(len);
+    let rest = before_each.fold(resp, |rest, separator| {
+        out.extend(separator.bytes());
+        reply(out, rest)
+    });
+    out.extend(brackets[1].bytes());
     rest
 }
 
@@ -131,6 +117,7 @@ mod tests {
         assert_eq!(human(b"*3\r\n$-1\r\n*-1\r\n$1\r\n5\r\n"), "[NULL,NULL,\"5\"]");
         assert_eq!(human(b"%2\r\n:0\r\n#f\r\n:1\r\n#t\r\n"), "{0 => #false,1 => #true}");
         assert_eq!(human(b"*3\r\n~2\r\n:0\r\n:1\r\n_\r\n,3.141\r\n"), "[~(0,1),(null),(double) 3.141]");
+        assert_eq!(human(b"*4\r\n(12\r\n=6\r\ntxt:hi\r\n|1\r\n+k\r\n+v\r\n*0\r\n-E\r\n"), "[12,\"hi\",[],\"-E\"]");
         // A truncated reply must not cause a panic.
         let mut out = Vec::new();
         reply(&mut out, b"$11\r\nHello");

@@ -65,6 +65,17 @@ fn sync_session_steps_through_a_script() {
 }
 
 #[test]
+fn long_values_are_truncated_with_a_single_hint() {
+    let server = Server::start();
+    let mut client = start_session(&server, "sync");
+    assert_eq!(lines(client.call(&["print"])), "No local variables in the current context.");
+    let mut eval = || lines(client.call(&["eval", "string.rep('x', 300)"]));
+    let (first, second) = (eval(), eval());
+    assert_eq!(second, format!("<retval> \"{} ...", "x".repeat(246)));
+    assert!(first.starts_with(&format!("{second}\n<hint> ")), "{first}");
+}
+
+#[test]
 fn forked_session_discards_its_writes_and_does_not_block_other_clients() {
     let server = Server::start();
     let mut client = start_session(&server, "yes");
