@@ -186,76 +186,39 @@ impl Selector {
         self.all_keys && self.all_channels && self.all_commands && self.databases == Databases::All
     }
 
-    /// Applies one rule.
+    /// Applies one rule about commands, keys, channels or databases.
     pub(crate) fn apply(&mut self, commands: &Commands, rule: &[u8]) -> Result<(), RuleError> {
-        let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
-        if rule.is_empty() {
-        } else if is("alldbs") {
-            self.databases = Databases::All;
-        } else if is("resetdbs") {
-            self.databases = Databases::Only(BTreeSet::new());
-        } else if let Some((_, list)) = rule.split_at_checked(3).filter(|(word, _)| word.eq_ignore_ascii_case(b"db=")) {
-            self.databases = Databases::parse(list)?;
-        } else if is("allkeys") || is("~*") {
-            (self.all_keys, self.keys) = (true, Vec::new());
-        } else if is("resetkeys") {
-            (self.all_keys, self.keys) = (false, Vec::new());
-        } else if is("allchannels") || is("&*") {
-            (self.all_channels, self.channels) = (true, Vec::new());
-        } else if is("resetchannels") {
-            (self.all_channels, self.channels) = (false, Vec::new());
-        } else if is("allcommands") || is("+@all") {
-            self.reset_commands(Bits::ALL);
-        } else if is("nocommands") || is("-@all") {
-            self.reset_commands(Bits::NONE);
-        } else {
-            return match rule.split_at(1) {
-                (b"~" | b"%", _) => self.add_keys(rule),
-                (b"&", channel) => self.add_channel(channel),
-                (b"+" | b"-", name) if is_removed_command(name) => Ok(()),
-                (b"+" | b"-", _) => {
-                    self.change_commands(commands, rule)?;
-                    self.record_command_rule(rule);
-                    Ok(())
-                }
-                _ => Err(RuleError::Syntax),
-            };
+        // Patterns are case-sensitive, so they are taken from `rule`.
+        let lowercase = rule.to_ascii_lowercase();
+        match lowercase.as_slice() {
+            b"" => {}
+            b"allkeys" | b"~*" => (self.all_keys, self.keys) = (true, Vec::new()),
+            b"resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
+            [b'~' | b'%', ..] if self.all_keys => return Err(RuleError::AllKeys),
+            [b'~' | b'%', ..] => self.grant_keys(KeyPattern::parse(rule).ok_or(RuleError::Syntax)?),
+
+            b"allchannels" | b"&*" => (self.all_channels, self.channels) = (true, Vec::new()),
+            b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
+            [b'&', ..] if self.all_channels => return Err(RuleError::AllChannels),
+            [b'&', ..] if !has_spaces(rule) => push_once(&mut self.channels, &rule[1..]),
+
+            b"alldbs" => self.databases = Databases::All,
+            b"resetdbs" => self.databases = Databases::Only(BTreeSet::new()),
+            [b'd', b'b', b'=', list @ ..] => self.databases = Databases::parse(list)?,
+
+            b"allcommands" | b"+@all" => self.reset_commands(true),
+            b"nocommands" | b"-@all" => self.reset_commands(false),
+            [b'+' | b'-', name @ ..] if is_removed_command(name) => {}
+            [sign @ (b'+' | b'-'), name @ ..] => {
+                let is_allowed = *sign == b'+';
+                self.set_commands(commands, Target::parse(commands, name, is_allowed)?, is_allowed);
+                let is_superseded = |old: &[u8]| matches!(old[1..].strip_prefix(name), Some([] | [b'|', ..]));
+                self.command_rules.retain(|old| !is_superseded(old));
+                self.command_rules.push(lowercase.into());
+            }
+            _ => return Err(RuleError::Syntax),
         }
         Ok(())
-    }
-
-    /// Applies `+@all` or `-@all`, discarding all earlier command rules.
-    fn reset_commands(&mut self, allowed: Bits) {
-        self.all_commands = allowed.allow_future();
-        (self.allowed, self.first_args, self.command_rules) = (allowed, BTreeMap::new(), Vec::new());
-    }
-
-    /// Applies `+name` or `-name` for a command or category.
-    fn change_commands(&mut self, commands: &Commands, rule: &[u8]) -> Result<(), RuleError> {
-        match rule.split_at(1) {
-            (sign, [b'@', category @ ..]) => {
-                let category = Commands::category(category).ok_or(RuleError::UnknownCommand)?;
-                self.set_category(commands, category, sign == b"+");
-            }
-            (b"+", name) => self.allow(commands, name)?,
-            (_, name) => {
-                let id = commands.find(name).ok_or(RuleError::UnknownCommand)?;
-                self.set_command(commands, id, false);
-            }
-        }
-        Ok(())
-    }
-
-    /// Appends a rule to `command_rules`, removing earlier rules for the same name or for its subcommands and first
-    /// arguments.
-    fn record_command_rule(&mut self, rule: &[u8]) {
-        let rule = rule.to_ascii_lowercase();
-        let is_overruled = |known: &[u8]| {
-            let rest = known[1..].strip_prefix(&rule[1..]);
-            rest.is_some_and(|rest| rest.is_empty() || rest[0] == b'|')
-        };
-        self.command_rules.retain(|known| !is_overruled(known));
-        self.command_rules.push(rule.into());
     }
 
     /// Appends the selector's command rules to `out`, as they were given in ACL SETUSER or the ACL file.
@@ -267,86 +230,33 @@ impl Selector {
         }
     }
 
-    /// Applies a key pattern rule such as `~pattern` or `%R~pattern`. As in Redis 7.0.15, `%R` without `~` adds an
-    /// empty pattern.
-    fn add_keys(&mut self, rule: &[u8]) -> Result<(), RuleError> {
-        if self.all_keys {
-            return Err(RuleError::AllKeys);
-        }
-        let (letters, pattern): (&[u8], &[u8]) = match rule.iter().position(|byte| *byte == b'~') {
-            Some(tilde) => (&rule[..tilde], &rule[tilde + 1..]),
-            None => (rule, b""),
-        };
-        let access = match letters.strip_prefix(b"%") {
-            None => Access::BOTH,
-            Some(letters) => parse_access(letters).ok_or(RuleError::Syntax)?,
-        };
-        if has_spaces(pattern) {
-            return Err(RuleError::Syntax);
-        }
-        match self.keys.iter_mut().find(|known| &*known.pattern == pattern) {
-            Some(known) => {
-                known.access.read |= access.read;
-                known.access.write |= access.write;
+    fn grant_keys(&mut self, granted: KeyPattern) {
+        match self.keys.iter_mut().find(|known| known.pattern == granted.pattern) {
+            Some(KeyPattern { access, .. }) => {
+                access.read |= granted.access.read;
+                access.write |= granted.access.write;
             }
-            None => self.keys.push(KeyPattern { pattern: pattern.into(), access }),
+            None => self.keys.push(granted),
         }
-        Ok(())
     }
 
-    fn add_channel(&mut self, channel: &[u8]) -> Result<(), RuleError> {
-        if self.all_channels {
-            return Err(RuleError::AllChannels);
-        }
-        if has_spaces(channel) {
-            return Err(RuleError::Syntax);
-        }
-        if !self.channels.iter().any(|known| &**known == channel) {
-            self.channels.push(channel.into());
-        }
-        Ok(())
+    fn reset_commands(&mut self, is_allowed: bool) {
+        self.all_commands = is_allowed;
+        self.allowed = if is_allowed { Bits::ALL } else { Bits::NONE };
+        self.first_args.clear();
+        self.command_rules.clear();
     }
 
-    /// Applies `+name`, `+container|subcommand` or `+command|first-argument`.
-    fn allow(&mut self, commands: &Commands, name: &[u8]) -> Result<(), RuleError> {
-        let Some(bar) = name.iter().rposition(|byte| *byte == b'|') else {
-            let id = commands.find(name).ok_or(RuleError::UnknownCommand)?;
-            self.set_command(commands, id, true);
-            return Ok(());
+    fn set_commands(&mut self, commands: &Commands, target: Target<'_>, is_allowed: bool) {
+        let named = match target {
+            Target::FirstArg(id, word) => return push_once(self.first_args.entry(id).or_default(), word),
+            Target::Command(id) => vec![id],
+            Target::Category(category) => commands.in_order().filter(|id| commands.is_in(*id, category)).collect(),
         };
-        let (command, sub) = (&name[..bar], &name[bar + 1..]);
-        let id = commands.find(command).ok_or(RuleError::UnknownCommand)?;
-        if commands.parent(id).is_some() {
-            return Err(RuleError::FirstArgOfSubcommand);
-        }
-        if sub.is_empty() {
-            return Err(RuleError::Syntax);
-        }
-        if !commands.children(id).is_empty() {
-            let id = commands.find(name).ok_or(RuleError::UnknownCommand)?;
-            self.set_command(commands, id, true);
-            return Ok(());
-        }
-        let known = self.first_args.entry(id).or_default();
-        if !known.iter().any(|arg| arg.eq_ignore_ascii_case(sub)) {
-            known.push(sub.into());
-        }
-        Ok(())
-    }
-
-    /// Allows or denies a command and all its subcommands, discarding their first-argument rules.
-    fn set_command(&mut self, commands: &Commands, id: CmdId, on: bool) {
-        self.allowed.set(id, on);
-        self.all_commands &= on;
-        self.first_args.remove(&id);
-        for child in commands.children(id) {
-            self.set_command(commands, *child, on);
-        }
-    }
-
-    fn set_category(&mut self, commands: &Commands, category: Categories, on: bool) {
-        for id in commands.in_order().filter(|id| commands.is_in(*id, category)) {
-            self.set_command(commands, id, on);
+        for id in named.iter().chain(named.iter().flat_map(|id| commands.children(*id))) {
+            self.allowed.set(*id, is_allowed);
+            self.first_args.remove(id);
+            self.all_commands &= is_allowed;
         }
     }
 
@@ -437,20 +347,55 @@ fn is_removed_command(name: &[u8]) -> bool {
     ["post", "host:", "stralgo"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
-/// Parses the permission letters between `%` and `~`. Requires at least one letter and rejects duplicates.
-fn parse_access(letters: &[u8]) -> Option<Access> {
-    let mut access = Access { read: false, write: false };
-    for letter in letters {
-        let permission = match letter.to_ascii_uppercase() {
-            b'R' => &mut access.read,
-            b'W' => &mut access.write,
-            _ => return None,
-        };
-        if std::mem::replace(permission, true) {
-            return None;
+/// What a rule that starts with `+` or `-` applies to.
+#[derive(Clone, Copy)]
+enum Target<'a> {
+    Category(Categories),
+    /// A subcommand, or a command with all its subcommands.
+    Command(CmdId),
+    /// A command without subcommands, if it is called with this first argument. Such a call can only be allowed.
+    FirstArg(CmdId, &'a [u8]),
+}
+
+impl<'a> Target<'a> {
+    /// Parses the text after the sign.
+    fn parse(commands: &Commands, name: &'a [u8], is_allowed: bool) -> Result<Target<'a>, RuleError> {
+        if let Some(category) = name.strip_prefix(b"@") {
+            return Commands::category(category).map(Target::Category).ok_or(RuleError::UnknownCommand);
+        }
+        if let Some(id) = commands.find(name) {
+            return Ok(Target::Command(id));
+        }
+        let bar =
+            name.iter().rposition(|byte| *byte == b'|').filter(|_| is_allowed).ok_or(RuleError::UnknownCommand)?;
+        match (commands.find(&name[..bar]), &name[bar + 1..]) {
+            (Some(id), _) if commands.parent(id).is_some() => Err(RuleError::FirstArgOfSubcommand),
+            (Some(_), []) => Err(RuleError::Syntax),
+            (Some(id), word) if commands.children(id).is_empty() => Ok(Target::FirstArg(id, word)),
+            _ => Err(RuleError::UnknownCommand),
         }
     }
-    (!letters.is_empty()).then_some(access)
+}
+
+impl KeyPattern {
+    /// Parses `~pattern`, or the same after `%` and the letters of the permissions.
+    fn parse(rule: &[u8]) -> Option<KeyPattern> {
+        let mut parts = rule.splitn(2, |byte| *byte == b'~');
+        let access = match parts.next()?.to_ascii_uppercase().as_slice() {
+            b"" | b"%RW" | b"%WR" => Access::BOTH,
+            b"%R" => Access { read: true, write: false },
+            b"%W" => Access { read: false, write: true },
+            _ => return None,
+        };
+        let pattern = parts.next().unwrap_or_default();
+        (!has_spaces(pattern)).then(|| KeyPattern { pattern: pattern.into(), access })
+    }
+}
+
+fn push_once(list: &mut Vec<Box<[u8]>>, item: &[u8]) {
+    if !list.iter().any(|known| **known == *item) {
+        list.push(item.into());
+    }
 }
 
 /// Returns true if the allowed patterns in `channels` permit `name`. If `name` is itself a pattern (`is_pattern`), it

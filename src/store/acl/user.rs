@@ -249,31 +249,18 @@ fn constant_time_eq(known: &Hash, given: &Hash) -> bool {
     std::hint::black_box(difference) == 0
 }
 
-/// Joins the words of each parenthesized selector, such as `(+get ~a)`, into one rule. On failure, returns the index of
-/// the word with the unclosed parenthesis.
+/// Joins the words of each parenthesized selector into one rule. If a selector is not closed, returns the index of its
+/// first word as the error.
 pub fn merge_selectors<B: AsRef<[u8]>>(words: &[B]) -> Result<Vec<Vec<u8>>, usize> {
-    let mut merged: Vec<Vec<u8>> = Vec::new();
-    let mut open: Option<(usize, Vec<u8>)> = None;
-    for (index, word) in words.iter().enumerate() {
-        let word = word.as_ref();
-        open = match open {
-            None if word.starts_with(b"(") && !word.ends_with(b")") => Some((index, word.to_vec())),
-            None => {
-                merged.push(word.to_vec());
-                None
-            }
-            Some((start, text)) => {
-                let text = [&text, b" ".as_slice(), word].concat();
-                if word.ends_with(b")") {
-                    merged.push(text);
-                    None
-                } else {
-                    Some((start, text))
-                }
-            }
-        };
+    let words: Vec<&[u8]> = words.iter().map(B::as_ref).collect();
+    let (mut rules, mut rest) = (Vec::new(), words.as_slice());
+    while let Some(first) = rest.first() {
+        let last = if first.starts_with(b"(") { rest.iter().position(|word| word.ends_with(b")")) } else { Some(0) };
+        let (rule, after) = rest.split_at(last.ok_or(words.len() - rest.len())? + 1);
+        rules.push(rule.join(&b' '));
+        rest = after;
     }
-    open.map_or(Ok(merged), |(start, _)| Err(start))
+    Ok(rules)
 }
 
 /// Returns true if the patterns in `allowed` permit every subscription, given as a name and whether it is a pattern.
