@@ -41,211 +41,154 @@ struct Line {
     force: bool,
 }
 
-/// Returns the configuration file text `old`, updated to match `config`. `users` holds the `user` lines to write. If
-/// `all` is true, parameters at their defaults are written too.
+/// A line of the old file.
+struct OldLine {
+    text: Vec<u8>,
+    /// Empty for a comment, and for a line that is turned into one.
+    words: Vec<Vec<u8>>,
+}
+
+impl OldLine {
+    fn parse(line: &[u8]) -> OldLine {
+        let text = text_file::trim(line.strip_suffix(b"\n").unwrap_or(line));
+        if matches!(text, [] | [b'#', ..]) {
+            return OldLine { text: text.to_vec(), words: Vec::new() };
+        }
+        let mut words = quote::split_args(text).unwrap_or_default();
+        let Some(name) = words.first().and_then(|word| canonical_name(word)) else {
+            return OldLine { text: [b"# ??? ", text].concat(), words: Vec::new() };
+        };
+        words[0] = name;
+        OldLine { text: text.to_vec(), words }
+    }
+
+    fn is(&self, name: &[u8]) -> bool {
+        self.words.first().is_some_and(|first| first == name)
+    }
+}
+
+/// Returns the main name of the directive `word` in lower case, or `None` if it is unknown.
+fn canonical_name(word: &[u8]) -> Option<Vec<u8>> {
+    let name = word.to_ascii_lowercase();
+    if let Some(directive) = lookup(&name) {
+        return Some(directive.name.into());
+    }
+    let is_special = KEPT.contains(&name.as_slice()) || name == USER.as_bytes() || name == SENTINEL;
+    (is_special || newer::find(&name).is_some()).then_some(name)
+}
+
+/// The lines that the new file should have for one directive.
+struct Setting<'a> {
+    name: &'a str,
+    lines: Vec<Line>,
+    /// The index of the first old line that they may replace.
+    start: usize,
+}
+
+/// Returns the text `old`, updated to `config` and the `user` lines in `users`. With `all`, default values are written
+/// too.
 pub fn rewrite(old: &[u8], config: &Config, users: &[Vec<u8>], all: bool) -> Vec<u8> {
-    rewrite_lines(old, config, users, all, &[]).into_bytes()
+    let mut file = parse_file(old);
+    let settings = settings(&file, config, users);
+    let appended = settings.into_iter().flat_map(|setting| replace_lines(&mut file, setting));
+    let appended: Vec<_> = appended.filter(|line| line.force || all).map(|line| line.text).collect();
+    render(&file, &appended)
 }
 
-/// Like `rewrite`, for a sentinel. `sentinel_lines` holds all `sentinel` lines to write. Directives that a sentinel
-/// ignores, such as `save`, are left unchanged.
+/// Like `rewrite`, for a sentinel, whose state is in `sentinel_lines`.
 pub fn rewrite_sentinel(old: &[u8], config: &Config, users: &[Vec<u8>], sentinel_lines: &[Vec<u8>]) -> Vec<u8> {
-    let mut text = rewrite_lines(old, config, users, false, &DATASET_DIRECTIVES);
-    sentinel_lines.iter().for_each(|line| text.put_sentinel_line(line));
-    text.blank_pending_sentinel_lines();
-    text.into_bytes()
+    let mut file = parse_file(old);
+    let mut settings = settings(&file, config, users);
+    settings.retain(|setting| !DATASET_DIRECTIVES.contains(&setting.name));
+    let appended = settings.into_iter().flat_map(|setting| replace_lines(&mut file, setting));
+    let mut appended: Vec<_> = appended.filter(|line| line.force).map(|line| line.text).collect();
+    appended.extend(replace_sentinel_lines(&mut file, sentinel_lines));
+    render(&file, &appended)
 }
 
-fn rewrite_lines(old: &[u8], config: &Config, users: &[Vec<u8>], all: bool, skip: &[&str]) -> RewriteState {
-    let mut text = RewriteState::read(old);
-    let default = super::module::defaults_after_loadmodule(config);
-    for directive in table().filter(|directive| !skip.contains(&directive.name)) {
-        let lines = match text.is_overridden_by_include(directive, config) {
-            true => {
-                text.blank_until_include(directive.name);
-                overriding_line(directive, config)
-            }
-            false => lines(directive, config, &default),
-        };
-        for line in lines {
-            text.put(directive.name, line, all);
-        }
-        text.blank_pending(directive.name);
-    }
-    for (name, value) in &config.unsupported {
-        text.put_unsupported(name, value);
-    }
-    for line in users {
-        text.put(USER, Line { text: line.clone(), force: true }, all);
-    }
-    text.blank_pending(USER);
-    text
+fn parse_file(text: &[u8]) -> Vec<OldLine> {
+    text_file::normalize(text).split_inclusive(|byte| *byte == b'\n').map(OldLine::parse).collect()
 }
 
-/// Returns the key that matches a new `sentinel` line to an existing one: the option name, plus the master name for
-/// per-master options. Several lines can share a key, such as one master's `known-replica` lines. A new line may then
-/// replace any of them.
-fn sentinel_line_key(words: &[Vec<u8>]) -> Vec<u8> {
-    let key_words = &words[1..words.len().min(if words.len() > 3 { 3 } else { 2 })];
-    let mut key = key_words.join(&b' ');
-    key[..key_words[0].len()].make_ascii_lowercase();
-    key
-}
-
-/// The lines of the file being rewritten, indexed by directive.
-struct RewriteState {
-    lines: Vec<Vec<u8>>,
-    /// For each directive, the indexes of its lines that have not been rewritten yet, in reverse order.
-    pending: BTreeMap<Cow<'static, str>, Vec<usize>>,
-    /// Like `pending`: the indexes of the `sentinel` lines that have not been rewritten yet, keyed by
-    /// `sentinel_line_key`.
-    pending_sentinel: BTreeMap<Vec<u8>, Vec<usize>>,
-    last_include: Option<usize>,
-    has_marker: bool,
-}
-
-impl RewriteState {
-    fn read(old: &[u8]) -> RewriteState {
-        let (pending, pending_sentinel) = (BTreeMap::new(), BTreeMap::new());
-        let mut text =
-            RewriteState { lines: Vec::new(), pending, pending_sentinel, last_include: None, has_marker: false };
-        let old = &*text_file::normalize(old);
-        if old.is_empty() {
-            return text;
-        }
-        for line in old.strip_suffix(b"\n").unwrap_or(old).split(|&byte| byte == b'\n') {
-            let line = line.trim_ascii();
-            text.has_marker |= line == MARKER;
-            let number = text.lines.len();
-            if line.is_empty() || line[0] == b'#' {
-                text.lines.push(line.to_vec());
-                continue;
-            }
-            let words = quote::split_args(line);
-            let name = words.as_ref().and_then(|words| words.first());
-            let directive = name.and_then(|name| lookup(name).map(|directive| directive.name.into()));
-            match directive.or_else(|| name.and_then(|name| newer::find(name)).map(|later| later.name)) {
-                Some(directive) => {
-                    text.lines.push(line.to_vec());
-                    text.pending.entry(directive).or_default().insert(0, number);
-                }
-                None if name.is_some_and(|name| name.eq_ignore_ascii_case(USER.as_bytes())) => {
-                    text.lines.push(line.to_vec());
-                    text.pending.entry(USER.into()).or_default().insert(0, number);
-                }
-                None if name.is_some_and(|name| name.eq_ignore_ascii_case(SENTINEL)) => {
-                    text.lines.push(line.to_vec());
-                    let words = words.as_deref().filter(|words| words.len() > 1);
-                    let key = words.map(sentinel_line_key).unwrap_or_default();
-                    text.pending_sentinel.entry(key).or_default().insert(0, number);
-                }
-                None if name.is_some_and(|name| KEPT.iter().any(|kept| kept.eq_ignore_ascii_case(name))) => {
-                    text.lines.push(line.to_vec());
-                    if name.is_some_and(|name| name.eq_ignore_ascii_case(INCLUDE)) {
-                        text.last_include = Some(number);
-                    }
-                }
-                None => text.lines.push([b"# ??? ", line].concat()),
-            }
-        }
-        text
-    }
-
-    /// Returns true if an included file sets the directive to a value other than the current one. The rewritten line
-    /// must then come after the `include`. Always true for `save` if an included file has save points, because these
-    /// cannot be distinguished from the main file's.
-    fn is_overridden_by_include(&self, directive: &Directive, config: &Config) -> bool {
-        let included = self.last_include.and_then(|_| config.included.get(directive.name));
-        included.is_some_and(|value| directive.name == "save" || *value != directive.get(config))
-    }
-
-    fn blank_until_include(&mut self, name: &str) {
-        let Some(numbers) = self.pending.get_mut(name) else { return };
-        let is_after = |number: &usize| Some(*number) > self.last_include;
-        numbers.iter().filter(|number| !is_after(number)).for_each(|number| self.lines[*number].clear());
-        numbers.retain(is_after);
-    }
-
-    /// Writes `line` over the first old line for `name` that has not been rewritten yet. If there is none, appends
-    /// `line`, but only if `line.force` or `all` is true.
-    fn put(&mut self, name: &str, line: Line, all: bool) {
-        if let Some(number) = self.pending.get_mut(name).and_then(Vec::pop) {
-            self.lines[number] = line.text;
-        } else if line.force || all {
-            self.append(line.text);
-        }
-    }
-
-    fn append(&mut self, line: Vec<u8>) {
-        if !self.has_marker {
-            if !self.lines.is_empty() {
-                self.lines.push(Vec::new());
-            }
-            self.lines.push(MARKER.to_vec());
-            self.has_marker = true;
-        }
-        self.lines.push(line);
-    }
-
-    /// Writes a `sentinel` line. An equivalent existing line keeps its original formatting.
-    fn put_sentinel_line(&mut self, line: &[u8]) {
-        let words = quote::split_args(line).filter(|words| words.len() > 1).unwrap_or_default();
-        if words.is_empty() {
-            return;
-        }
-        let numbers = self.pending_sentinel.entry(sentinel_line_key(&words)).or_default();
-        let is_equivalent = |number: &usize| {
-            let existing = quote::split_args(&self.lines[*number]).unwrap_or_default();
-            existing.len() == words.len() && existing[0].eq_ignore_ascii_case(&words[0]) && existing[2..] == words[2..]
-        };
-        if let Some(at) = numbers.iter().rposition(is_equivalent) {
-            numbers.remove(at);
-        } else if let Some(number) = numbers.pop() {
-            self.lines[number] = line.to_vec();
-        } else {
-            self.append(line.to_vec());
-        }
-    }
-
-    fn blank_pending_sentinel_lines(&mut self) {
-        for number in std::mem::take(&mut self.pending_sentinel).into_values().flatten() {
-            self.lines[number].clear();
-        }
-    }
-
-    /// Writes a directive from a newer Redis or Valkey release that has no effect in Redstart. Its existing lines are
-    /// left unchanged if the last one already has `value`.
-    fn put_unsupported(&mut self, name: &str, value: &[u8]) {
-        let last = self.pending.get(name).and_then(|numbers| numbers.first()).map(|number| &self.lines[*number]);
-        let existing = last.and_then(|line| quote::split_args(line)).map(|words| words[1..].join(&b' '));
-        if existing.as_deref() != Some(value) {
-            self.put(name, Line { text: [name.as_bytes(), b" ", &quoted(value)].concat(), force: true }, false);
-            self.blank_pending(name);
-        }
-    }
-
-    fn blank_pending(&mut self, name: &str) {
-        for number in self.pending.remove(name).unwrap_or_default() {
-            self.lines[number].clear();
-        }
-    }
-
-    /// Joins the lines, collapsing consecutive empty lines into one.
-    fn into_bytes(self) -> Vec<u8> {
-        let mut lines = self.lines;
-        lines.dedup_by(|line, before| line.is_empty() && before.is_empty());
-        let ended = lines.into_iter().map(|mut line| {
-            line.push(b'\n');
-            line
+/// Returns the settings to write, in the order in which they are appended.
+fn settings<'a>(file: &[OldLine], config: &'a Config, users: &[Vec<u8>]) -> Vec<Setting<'a>> {
+    let defaults = super::module::defaults_after_loadmodule(config);
+    let last_include = file.iter().rposition(|line| line.is(INCLUDE));
+    let mut settings = Vec::new();
+    for directive in table() {
+        let name = directive.name;
+        // `save` lines accumulate, so even an equal included value must be overridden.
+        let must_override =
+            config.included.get(name).is_some_and(|value| name == "save" || *value != directive.get(config));
+        settings.push(match last_include {
+            Some(start) if must_override => Setting { name, lines: overriding_line(directive, config), start },
+            _ => Setting { name, lines: lines(directive, config, &defaults), start: 0 },
         });
-        let text = ended.collect::<Vec<_>>().concat();
-        // If rewriting removed lines, stray CRs may now outnumber the LFs and be parsed as line ends. Replace them with
-        // spaces.
-        match text_file::convert_cr_line_ends(&text) {
-            Cow::Borrowed(_) => text,
-            Cow::Owned(_) => text.iter().map(|&byte| if byte == b'\r' { b' ' } else { byte }).collect(),
+    }
+    // The syntax of an unsupported directive is unknown, so its lines stay unless the value has changed.
+    for (name, value) in &config.unsupported {
+        let last = file.iter().rfind(|line| line.is(name.as_bytes()));
+        if last.is_none_or(|line| line.words[1..].join(&b' ') != *value) {
+            let text = [name.as_bytes(), b" ", &quoted(value)].concat();
+            settings.push(Setting { name, lines: vec![Line { text, force: true }], start: 0 });
         }
     }
+    let lines = users.iter().map(|text| Line { text: text.clone(), force: true }).collect();
+    settings.push(Setting { name: USER, lines, start: 0 });
+    settings
+}
+
+/// Writes the lines of `setting` over the old lines of its directive, and blanks the other old ones. Returns the lines
+/// that found no place.
+fn replace_lines(file: &mut [OldLine], setting: Setting<'_>) -> Vec<Line> {
+    let mut lines = setting.lines.into_iter();
+    for (at, old) in file.iter_mut().enumerate().filter(|(_, old)| old.is(setting.name.as_bytes())) {
+        let new = if at < setting.start { None } else { lines.next() };
+        old.text = new.map(|line| line.text).unwrap_or_default();
+    }
+    lines.collect()
+}
+
+/// Like `replace_lines`, for `sentinel` lines. Each replaces a line about the same option and master, so that it stays
+/// next to its comments. A line with unchanged arguments keeps its spelling.
+fn replace_sentinel_lines(file: &mut [OldLine], wanted: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let topic = |words: &[Vec<u8>]| match words {
+        [_, option, master, _, ..] => Some((option.to_ascii_lowercase(), Some(master.clone()))),
+        [_, option, ..] => Some((option.to_ascii_lowercase(), None)),
+        _ => None,
+    };
+    let mut unused: BTreeMap<_, Vec<&mut OldLine>> = BTreeMap::new();
+    for old in file.iter_mut().filter(|old| old.is(SENTINEL)) {
+        unused.entry(topic(&old.words)).or_default().push(old);
+    }
+    let mut appended = Vec::new();
+    for text in wanted {
+        let Some(words) = quote::split_args(text).filter(|words| words.len() >= 2) else { continue };
+        let places = unused.entry(topic(&words)).or_default();
+        match places.iter().position(|old| old.words[2..] == words[2..]) {
+            Some(unchanged) => _ = places.remove(unchanged),
+            None if places.is_empty() => appended.push(text.clone()),
+            None => places.remove(0).text.clone_from(text),
+        }
+    }
+    unused.into_values().flatten().for_each(|old| old.text.clear());
+    appended
+}
+
+fn render(file: &[OldLine], appended: &[Vec<u8>]) -> Vec<u8> {
+    let mut lines: Vec<&[u8]> = file.iter().map(|line| line.text.as_slice()).collect();
+    if !appended.is_empty() && !lines.contains(&MARKER) {
+        lines.extend((!file.is_empty()).then_some(b"".as_slice()));
+        lines.push(MARKER);
+    }
+    lines.extend(appended.iter().map(Vec::as_slice));
+    lines.dedup_by(|a, b| a.is_empty() && b.is_empty());
+    let text = lines.into_iter().flat_map(|line| [line.trim_ascii(), b"\n"]).collect::<Vec<_>>().concat();
+    // With fewer LFs than before, the parser could take the CRs inside comments for line ends.
+    if matches!(text_file::convert_cr_line_ends(&text), Cow::Owned(_)) {
+        return text.into_iter().map(|byte| if byte == b'\r' { b' ' } else { byte }).collect();
+    }
+    text
 }
 
 /// Returns the lines for a directive, or none if its value is expressed by omitting the directive.
