@@ -284,6 +284,8 @@ impl Cluster {
             }
         }
         for (peer, was_up) in down {
+            // A frozen node never completes a TLS handshake, so its timeout starts with the connection attempt.
+            self.nodes[peer].ping_sent.get_or_insert(facts.now);
             if was_up { self.reconnect(peer) } else { self.connect(peer) }
         }
     }

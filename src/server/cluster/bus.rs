@@ -13,8 +13,8 @@ use redstart_base::errors::reason;
 use redstart_coordination::cluster::core::Level;
 use redstart_coordination::cluster::wire::Body;
 use redstart_coordination::cluster::{Action, Address, Cluster, Host, Message, Peer, To, Via, wire};
-use redstart_os::net::Listener;
 use redstart_os::net::tls::{self, Connector, pairing};
+use redstart_os::net::{Listener, Stream};
 use redstart_store::config::{Config, MasterAddr};
 
 use crate::cluster::keys::slots_to_keep;
@@ -287,8 +287,9 @@ impl Server {
                 None => return false,
             },
         };
+        let is_tls = self.links.established(link).is_some_and(Stream::is_tls);
         let key = node.key_of(&self.links, link);
-        if let Err(refusal) = node.core.admit(via, message, key.is_some()) {
+        if let Err(refusal) = node.core.admit(via, message, is_tls) {
             node.log_refusal(end, refusal, self.clock.mono_us());
             self.links.close(&mut self.net, link);
             self.on_bus_link_change(link, end, false);
@@ -297,7 +298,7 @@ impl Server {
         node.end_plain_links_if_closed(&mut self.links);
         node.received[message.body.kind().index()] += 1;
         node.core.on_message(&facts, via, message);
-        node.confirm_sender(key, via, message);
+        node.confirm_sender(is_tls, key, via, message);
         // The outgoing link may have been opened before the sender had a key.
         let protected_sender = key.and_then(|_| node.core.nodes().find(message.sender));
         self.run_cluster_actions();
@@ -406,11 +407,11 @@ impl Server {
         }
     }
 
-    /// Replaces a plain outgoing link with a protected one. Messages wait in the new link until it is up.
+    /// Replaces an outgoing link that lacks a key. Messages wait in the new link until it is up.
     pub(super) fn replace_plain_link(&mut self, peer: Peer) {
         let Some(node) = &self.cluster else { return };
         let Some(other) = node.core.nodes().get(peer) else { return };
-        if let Some(&plain) = node.outgoing.get(&peer).filter(|link| secret::is_plain(&self.links, **link)) {
+        if let Some(&plain) = node.outgoing.get(&peer).filter(|link| node.lacks_key(&self.links, **link)) {
             self.links.flush(plain);
             self.link_to_node(peer, Destination::Address(other.address), true);
         }

@@ -312,6 +312,7 @@ impl Server {
     pub(super) fn shut_down_cluster(&mut self) {
         let facts = self.cluster_facts();
         if let Some(node) = &mut self.cluster {
+            node.secret.save_own_secret(&node.file.key_path());
             node.core.shut_down(&facts);
             self.run_cluster_actions();
             self.flush_cluster_config();

@@ -6,7 +6,7 @@
 //!
 //! Counterpart in C Redis: none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use redstart_coordination::cluster::access::{Access, AccessPolicy, BusKey};
 use redstart_coordination::cluster::{Node, Peer};
@@ -15,7 +15,7 @@ use redstart_store::acl::User;
 use redstart_store::config::BusProtection;
 
 use super::bus::Destination;
-use super::secret::{NOT_PAIRED, is_plain};
+use super::secret::NOT_PAIRED;
 use super::{BusLink, ClusterNode};
 use crate::Server;
 use crate::client::acl::AclState;
@@ -125,9 +125,11 @@ impl ClusterNode {
     }
 
     fn accept_paired_keys(&mut self, now_us: u64) {
-        self.pairings.recent.retain(|_, until_us| now_us < *until_us);
-        let of_members = self.core.nodes().iter().filter_map(|(_, node)| node.key());
-        self.secret.accept(of_members.chain(self.pairings.recent.keys().copied()));
+        let mut keys: BTreeSet<BusKey> = self.core.nodes().iter().filter_map(|(_, node)| node.key()).collect();
+        // A member's key must end with its membership.
+        self.pairings.recent.retain(|key, until_us| now_us < *until_us && !keys.contains(key));
+        keys.extend(self.pairings.recent.keys());
+        self.secret.accept(keys);
     }
 }
 
@@ -167,7 +169,7 @@ impl Server {
         node.pairings.next_round_us = now_us + ROUND_INTERVAL_US;
         let is_due = |(peer, link): (&Peer, &LinkId)| {
             let other = node.core.nodes().get(*peer).filter(|other| node.needs_pairing(other))?;
-            is_plain(&self.links, *link).then_some((*peer, Destination::Address(other.address)))
+            node.lacks_key(&self.links, *link).then_some((*peer, Destination::Address(other.address)))
         };
         for (peer, address) in node.outgoing.iter().filter_map(is_due).collect::<Vec<_>>() {
             self.pair_with(peer, address, false);

@@ -47,6 +47,8 @@ pub(super) const UNEXPECTED_TLS: &str = "it uses cluster-secret or tls-cluster, 
 #[derive(Default)]
 pub(crate) struct BusSecret {
     keys: Option<SecretKeys>,
+    /// The node's own secret, until it is in its file.
+    unsaved: Option<RunId>,
     /// The keys come from `cluster-secret`.
     is_configured: bool,
     /// The keys come from `cluster-secret`, and protected mode is on.
@@ -78,26 +80,6 @@ pub(crate) fn derive_keys(config: &Config) -> Result<Option<SecretKeys>, String>
     keys.map(Some).map_err(|error| format!("Deriving a key from cluster-secret failed: {error}"))
 }
 
-/// Reads the node's own secret, or creates it. A new secret only makes the node pair again.
-fn own_secret(path: &Path) -> io::Result<RunId> {
-    if let Some(secret) = std::fs::read(path).ok().and_then(|text| RunId::parse(text.trim_ascii())) {
-        return Ok(secret);
-    }
-    let mut bytes = [0; RunId::LEN / 2];
-    random::fill(&mut bytes)?;
-    let secret = RunId::from_bytes(&bytes);
-    // After the start, only the command that sets the first password leads here.
-    let _exemption = fsync::allow(fsync::Exemption::Command);
-    if let Err(error) = files::replace_file(path, format!("{secret}\n").as_bytes(), 0o600) {
-        log::warn!(
-            "Writing {} failed: {}. After a restart, this node needs the current password of the others.",
-            path.display(),
-            reason(&error)
-        );
-    }
-    Ok(secret)
-}
-
 fn bus_port_links(links: &Links) -> impl Iterator<Item = LinkId> {
     links.owned_by(|owner| matches!(owner, Owner::Bus(_) | Owner::Modules))
 }
@@ -121,11 +103,33 @@ impl BusSecret {
         BusSecret { keys, is_configured, is_required, ..BusSecret::default() }
     }
 
-    /// Derives keys from the node's own secret, unless it has keys.
+    /// Derives keys from the node's own secret, unless it has keys. A new secret only makes the node pair again.
     pub(super) fn ensure_keys(&mut self, path: &Path) {
-        if self.keys.is_none() {
-            let secret = own_secret(path).expect("AWS-LC aborts if it gets no random bytes");
-            self.keys = Some(SecretKeys::derive(secret.as_str(), None).expect("every seed gives an Ed25519 key"));
+        if self.keys.is_some() {
+            return;
+        }
+        let stored = std::fs::read(path).ok().and_then(|text| RunId::parse(text.trim_ascii()));
+        let secret = stored.unwrap_or_else(|| {
+            let mut bytes = [0; RunId::LEN / 2];
+            random::fill(&mut bytes).expect("AWS-LC aborts if it gets no random bytes");
+            *self.unsaved.insert(RunId::from_bytes(&bytes))
+        });
+        self.keys = Some(SecretKeys::derive(secret.as_str(), None).expect("every seed gives an Ed25519 key"));
+        // After the start, only the command that sets the first password leads here.
+        let _exemption = fsync::allow(fsync::Exemption::Command);
+        self.save_own_secret(path);
+    }
+
+    /// Writes the node's own secret if it is new. The shutdown repeats a write that has failed.
+    pub(super) fn save_own_secret(&mut self, path: &Path) {
+        let Some(secret) = self.unsaved else { return };
+        match files::replace_file(path, format!("{secret}\n").as_bytes(), 0o600) {
+            Ok(()) => self.unsaved = None,
+            Err(error) => log::warn!(
+                "Writing {} failed: {}. Without that file, this node must prove the password again after a restart.",
+                path.display(),
+                reason(&error)
+            ),
         }
     }
 
@@ -134,9 +138,9 @@ impl BusSecret {
     }
 
     /// Replaces the paired keys that new links may present.
-    pub(super) fn accept(&self, paired: impl Iterator<Item = BusKey>) {
+    pub(super) fn accept(&self, paired: BTreeSet<BusKey>) {
         if let Some(keys) = self.keys.as_ref().filter(|_| !self.is_required) {
-            keys.set_paired(paired.collect());
+            keys.set_paired(paired);
         }
     }
 
@@ -183,14 +187,13 @@ impl BusSecret {
 
     /// Switches to the keys of a changed configuration, and closes the links that they do not protect.
     pub(crate) fn replace_keys(&mut self, links: &mut Links, keys: Option<SecretKeys>, config: &Config) {
-        if !self.is_configured && keys.is_none() && !config.tls_cluster {
-            return;
-        }
-        // The peers must see that this node presents the secret's key now.
-        let kept = keys.as_ref().filter(|_| self.is_configured);
-        let outdated: Vec<_> = bus_port_links(links).filter(|link| !is_protected(kept, links, *link)).collect();
-        if self.keys.is_some() || keys.is_some() {
+        if self.is_configured || keys.is_some() {
+            // With the first secret, all links end, so that the peers see this node present its key.
+            let kept = keys.as_ref().filter(|_| self.is_configured);
+            let outdated: Vec<_> = bus_port_links(links).filter(|link| !is_protected(kept, links, *link)).collect();
             outdated.into_iter().for_each(|link| links.abort(link));
+        } else if !config.tls_cluster {
+            return;
         }
         *self = BusSecret::with(keys, config);
     }
@@ -284,15 +287,20 @@ impl ClusterNode {
         links.established(link).filter(|_| self.secret.keys.is_some()).and_then(tls::peer_key)
     }
 
+    /// Returns true for a plain link, and for one that has remained from the time of `tls-cluster`.
+    pub(super) fn lacks_key(&self, links: &Links, link: LinkId) -> bool {
+        links.established(link).is_some() && self.key_of(links, link).is_none()
+    }
+
     pub(super) fn log_refusal(&mut self, end: BusLink, refusal: Refusal, now_us: u64) {
         self.log_failed_handshake(end, if refusal == Refusal::OpenSender { OPEN_SENDER } else { NOT_PAIRED }, now_us);
     }
 
-    /// Records what a message proves about its sender. `key` protects its link.
-    pub(super) fn confirm_sender(&mut self, key: Option<BusKey>, via: Via, message: &Message) {
+    /// Records what a message proves about its sender. With `is_tls`, `key` or a certificate protects its link.
+    pub(super) fn confirm_sender(&mut self, is_tls: bool, key: Option<BusKey>, via: Via, message: &Message) {
         let Some(sender) = self.core.nodes().find(message.sender) else { return };
         self.core.record_key(sender, via, message, key);
-        if key.is_some() {
+        if is_tls {
             self.core.confirm_address(sender, via, message);
             self.secret.rejected_by.remove(&message.sender);
         }

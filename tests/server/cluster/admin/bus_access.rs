@@ -3,10 +3,12 @@
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
+use nix::sys::signal::Signal;
+
 use super::fixture::*;
 use crate::fixtures::nodes::{Cluster, Node, copy_of};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Reply, binary, bulk, status, wait_until};
+use crate::harness::{Reply, binary, bulk, cluster_ports, poll_until, status, wait_until};
 
 const MODE: &str = "cluster-bus-port-protected-mode";
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -197,6 +199,52 @@ fn bus_pairs_by_host_name_after_a_restore_at_new_addresses() {
     }
     cluster.0.iter_mut().for_each(Node::start);
     wait_until_linked(&cluster);
+}
+
+#[test]
+fn bus_keeps_its_links_while_tls_cluster_is_switched_on_and_pairs_after_it() {
+    let [certificate, key, ca] = ["server.crt", "server.key", "ca.crt"].map(crate::security::tls::file);
+    let files = format!("--tls-cert-file {certificate} --tls-key-file {key} --tls-ca-cert-file {ca}");
+    let with_tls = || member().with(&format!("{files} --tls-port {}", cluster_ports(1)));
+    let cluster = form_from(vec![with_tls(), with_tls()], 2);
+    wait_until_closed(&cluster);
+    let created = || cluster[1].run("CLUSTER LINKS").list().iter().map(|it| field(it, "create-time").clone()).collect();
+    let before: Vec<Reply> = created();
+    for value in ["yes", "no"] {
+        cluster[0].ok(&format!("CONFIG SET tls-cluster {value}"));
+        cluster[0].client().wait_server_ms(300);
+        assert_eq!(created(), before);
+    }
+
+    let mut cluster = Cluster::over_tls(vec![binary(); 2], 2, LONG_TIMEOUT);
+    for node in &mut cluster.0 {
+        node.change_password("right");
+        node.ok("CONFIG SET tls-replication no tls-cluster no");
+    }
+    wait_until_closed(&cluster);
+}
+
+#[test]
+fn bus_refuses_a_forgotten_node_whose_password_has_changed() {
+    let mut cluster = closed_cluster(1, 0);
+    cluster.join(member());
+    let mut former = cluster.0.pop().unwrap();
+    cluster[0].client().wait_server_ms(200);
+    cluster[0].ok(&format!("CLUSTER FORGET {}", former.id()));
+    former.ok("CLUSTER RESET HARD");
+    former.change_password("wrong");
+    cluster[0].client().wait_server_ms(200);
+    assert_stays_out(&cluster[0], &former, "different passwords");
+}
+
+#[test]
+fn bus_starts_the_timeout_of_a_frozen_node_before_the_handshake_ends() {
+    let mut cluster = closed_cluster(2, 0);
+    let id = cluster[1].id();
+    cluster[0].stop();
+    cluster[1].signal(Signal::SIGSTOP);
+    cluster[0].start();
+    assert!(poll_until(PROMPTLY, || cluster[0].column_of(&id, 4) != "0"));
 }
 
 #[test]
