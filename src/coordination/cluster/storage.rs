@@ -137,10 +137,12 @@ impl Cluster {
     }
 
     /// Returns the current epoch to report in the answer to a ping. A master takes a voter's epoch as its consent to a
-    /// slot migration, so the voter reports only a durable one.
+    /// slot migration, so the voter reports only a durable one. Every master with slots does so too, because the other
+    /// master may have returned to Redis' standard rule, under which they all vote.
     pub(super) fn epoch_for_pong(&mut self, to: Option<Peer>) -> u64 {
         let is_to_master = to.and_then(|peer| self.nodes.get(peer)).is_some_and(|node| node.is_master());
-        if !is_to_master || !self.is_voting_member(MYSELF) || self.rule_disabled(Rule::PongHasDurableEpoch) {
+        let may_count = self.is_voting_member(MYSELF) || self.nodes.me().owns_slots();
+        if !is_to_master || !may_count || self.rule_disabled(Rule::PongHasDurableEpoch) {
             return self.current_epoch;
         }
         if self.storage.durable_epoch < self.current_epoch && self.storage.is_idle() {

@@ -6,6 +6,7 @@
 use redstart_base::ids::RunId;
 use redstart_coordination::cluster::manual_failover::FailoverMode;
 use redstart_coordination::cluster::slot_migration::State;
+use redstart_coordination::cluster::voters::Policy;
 use redstart_coordination::cluster::wire::Body;
 use redstart_coordination::cluster::{Slot, Via};
 
@@ -120,6 +121,25 @@ fn replica_wins_with_the_epoch_of_its_latest_vote() {
     world.take_held();
     world.until("the replica wins", TIMEOUT, |w| w.writes(replica));
     assert!(config_epoch(&world, replica) > config_epoch(&world, 4));
+}
+
+/// Master 1 is not a voter. Master 0 may fall back to Redis' standard rule first, and then counts its PONG as consent.
+#[test]
+fn master_that_is_not_a_voter_reports_only_a_durable_epoch() {
+    let mut world = World::formed(2, 1, 1);
+    let voters = Policy::Explicit([0, 2, 3].map(|node| world.id(node)).to_vec());
+    world.nodes.iter_mut().for_each(|node| node.core.settings.voters = voters.clone());
+    world.run(3 * TIMEOUT);
+    assert!(!world.nodes[1].core.voter_config().has(world.id(1)));
+    world.back_up();
+    let epoch = world.apply(0, |core, _| core.bump_epoch()).unwrap();
+    world.until("the epoch spreads", TIMEOUT, |w| w.nodes[1].core.current_epoch() >= epoch);
+    world.hold_rules.push((1, 0, pong));
+    world.until("a PONG is held", TIMEOUT, |w| w.held_count() > 0);
+    let reported = world.take_held()[0].current_epoch;
+    world.power_off(1);
+    world.start(1);
+    assert!(world.nodes[1].core.current_epoch() >= reported);
 }
 
 /// The PONG of a voter has its durable epoch, which may be lower than the config epoch in the same message.

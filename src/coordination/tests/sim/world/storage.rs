@@ -153,6 +153,7 @@ impl World {
             let peer = core.nodes().find(self.id(self.conns[conn as usize].from));
             peer.is_some_and(|peer| core.nodes()[peer].owns_slots())
         };
+        let may_count = core.is_valid_voter(MYSELF) || core.nodes().me().owns_slots();
         let epoch = message.current_epoch;
         let is_promoted = message.config_epoch == self.nodes[from].syncs.promoted_in;
         let what = match (&message.body, to) {
@@ -165,9 +166,7 @@ impl World {
             (Body::Voters(ReconfigMsg::Accepted(version)), _) if *version > durable.config.version => {
                 "accepts a configuration"
             }
-            (Body::Pong(_), To::Incoming(conn))
-                if epoch > durable.current_epoch && core.is_valid_voter(MYSELF) && is_master(*conn) =>
-            {
+            (Body::Pong(_), To::Incoming(conn)) if epoch > durable.current_epoch && may_count && is_master(*conn) => {
                 "consents to an epoch"
             }
             _ => return,
