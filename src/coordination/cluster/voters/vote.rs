@@ -131,8 +131,9 @@ impl Cluster {
             return self.nodes[shard].slots > 0 && self.manual_failover.can_start_election();
         }
         if shard == MYSELF {
-            // As a last resort, this master starts an election if its write lease expired long ago. A voter can refuse
-            // a lease without asking for a new epoch. Starting sooner would only delay the renewal if the disk is slow.
+            // As a last resort, this master starts an election if its write lease expired long ago. Voters refuse the
+            // lease while another master claims one of its slots in the same epoch. If neither master has a lease, only
+            // an election gives one a higher epoch. Starting sooner would only delay the renewal if the disk is slow.
             let expired_at = self.state.writable_until.unwrap_or(self.stall_detector.started);
             return facts.now.since(expired_at) > 3 * limit;
         }

@@ -8,7 +8,7 @@ use redstart_coordination::cluster::manual_failover::FailoverMode;
 use redstart_coordination::cluster::slot_migration::State;
 use redstart_coordination::cluster::voters::Policy;
 use redstart_coordination::cluster::wire::Body;
-use redstart_coordination::cluster::{Slot, Via};
+use redstart_coordination::cluster::{Slot, SlotSet, Via};
 
 use crate::message_filters::pong;
 use crate::scenarios::seeds;
@@ -121,6 +121,30 @@ fn replica_wins_with_the_epoch_of_its_latest_vote() {
     world.take_held();
     world.until("the replica wins", TIMEOUT, |w| w.writes(replica));
     assert!(config_epoch(&world, replica) > config_epoch(&world, 4));
+}
+
+/// Each master refuses the other a lease because of the disputed slot, and neither may take an epoch without a lease.
+#[test]
+fn masters_without_leases_end_an_epoch_collision_with_an_election() {
+    for seed in seeds(2) {
+        let mut world = World::formed(2, 1, seed);
+        // An automatic set of voters would be dissolved after the loss of both replicas.
+        let voters = Policy::Explicit([0, 1, 3].map(|node| world.id(node)).to_vec());
+        world.nodes.iter_mut().for_each(|node| node.core.settings.voters = voters.clone());
+        world.run(3 * TIMEOUT);
+        let disputed: SlotSet = Slot::all().take(1).collect();
+        [2, 3].into_iter().for_each(|replica| world.kill(replica));
+        world.split(&[0]);
+        let epochs = [0, 1].map(|master| world.apply(master, |core, _| core.bump_epoch()).unwrap());
+        assert_eq!(epochs[0], epochs[1]);
+        world.until("both leases expire", 2 * TIMEOUT, |w| !w.writes(0) && !w.writes(1));
+        for master in [0, 1] {
+            world.apply(master, |core, facts| core.delete_slots(facts, &disputed)).unwrap();
+            world.apply(master, |core, facts| core.add_slots(facts, &disputed)).unwrap();
+        }
+        world.cuts.clear();
+        world.until("both masters accept writes", 10 * TIMEOUT, |w| w.writes(0) && w.writes(1) && w.is_converged());
+    }
 }
 
 /// Master 1 is not a voter. Master 0 may fall back to Redis' standard rule first, and then counts its PONG as consent.
