@@ -39,8 +39,10 @@ impl FileAccess {
 
     /// Returns the access of the regular file `predecessor`, or [`FileAccess::NEW`] if there is none.
     pub fn like(predecessor: &Path) -> FileAccess {
-        let old = fs::metadata(predecessor).ok().filter(|old| old.is_file() && !may_be_planted(predecessor));
-        old.map_or(FileAccess::NEW, FileAccess::Like)
+        match fs::metadata(predecessor).ok().filter(Metadata::is_file) {
+            Some(old) if may_be_planted(predecessor) => FileAccess::Mode(0o600 | old.mode() & 0o060),
+            old => old.map_or(FileAccess::NEW, FileAccess::Like),
+        }
     }
 
     /// Creates a file. Fails if `path` exists, even as a symlink.

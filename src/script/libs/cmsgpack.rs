@@ -27,6 +27,7 @@ pub fn open(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     // SAFETY: these functions never read their third upvalue, so nil is a valid value for it.
     unsafe { register_functions(lua, &table, &entries, &Value::Nil)? };
+    // Scripts can read these four values, so they are those of the library that Redis has.
     table.raw_set("_NAME", "cmsgpack")?;
     table.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     table.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;

@@ -290,6 +290,15 @@ impl<'a> Item<'a> {
                 Some((bit, wanted)) => bytes.iter().position(|byte| (CLASSES[usize::from(*byte)] & bit != 0) != wanted),
                 None => bytes.iter().position(|byte| byte != class),
             },
+            // The run cannot be interrupted, so a long set is searched at most once for each byte value.
+            Item::Set(set) if set.members.len() > 64 => {
+                let mut is_member = [false; 256];
+                bytes.iter().position(|byte| {
+                    let known = &mut is_member[usize::from(*byte)];
+                    *known = *known || set.contains(*byte);
+                    !*known
+                })
+            }
             Item::Set(set) => bytes.iter().position(|byte| !set.contains(*byte)),
         };
         first.unwrap_or(bytes.len())

@@ -159,6 +159,7 @@ fn pattern_corner_cases_match_stock_lua() {
         "return ('a'):find(('()'):rep(32))",
         "return ('a'):find(('()'):rep(33))",
         "return ('abc'):gsub('%w*', 'x')",
+        "return ('abbac'):find('[' .. ('b'):rep(100) .. 'a]+')",
         "return ('abc'):gsub('[', 'x', 0)",
         "return ('abc'):gsub('.', 'x', 2^32 + 1)",
         "return ('abc'):gsub('.', true, {})",
@@ -167,6 +168,14 @@ fn pattern_corner_cases_match_stock_lua() {
     ] {
         assert_same(&ours, &plain, body);
     }
+}
+
+#[test]
+fn long_set_is_not_searched_for_each_byte_of_a_run() {
+    // Searching it each time would take 10^11 comparisons.
+    let (ours, _) = states("");
+    let end: usize = ours.load("return select(2, ('a'):rep(1e6):find('[' .. ('b'):rep(1e5) .. 'a]*'))").eval().unwrap();
+    assert_eq!(end, 1_000_000);
 }
 
 #[test]

@@ -304,7 +304,7 @@ pub const SAVE: ServerCommand = command(
 );
 
 fn save(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.acl.save_file(&srv.config, srv.is_requirepass_saved())?;
+    srv.acl.save_file(&srv.config)?;
     call.reply.ok();
     Ok(())
 }

@@ -90,12 +90,6 @@ impl Server {
         }
     }
 
-    /// Returns true if a restart would load the running `requirepass`.
-    pub fn is_requirepass_saved(&self) -> bool {
-        let next = self.identity.config_sources.reload_files(self.config_mode());
-        matches!(next, Some((next, true)) if next.config.requirepass == self.config.requirepass)
-    }
-
     fn config_mode(&self) -> Mode {
         if self.sentinel.is_some() { Mode::Sentinel } else { Mode::Server }
     }

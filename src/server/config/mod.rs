@@ -271,6 +271,11 @@ impl Server {
             return Err(refused);
         }
         steps.into_iter().for_each(|step| (step.commit)(self));
+        // A secret from CONFIG SET is newer than any edit of an included file.
+        for directive in changed.iter().filter(|directive| redstart_store::config::is_secret(directive.name.as_bytes()))
+        {
+            self.config.included.remove(directive.name);
+        }
         self.apply_config_changes(changed);
         Ok(())
     }

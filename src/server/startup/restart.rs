@@ -62,7 +62,7 @@ impl ConfigSources {
     }
 
     /// Like `reload`, with the main file as it is now.
-    pub fn reload_files(&self, mode: Mode) -> Option<(LoadedConfig, bool)> {
+    fn reload_files(&self, mode: Mode) -> Option<(LoadedConfig, bool)> {
         let text = match &self.file {
             Some(path) => path.is_file().then(|| fs::read(path).ok())??,
             None => Vec::new(),

@@ -3,15 +3,13 @@
 //! `requirepass` is the password of the default user, unless the definition has passwords of its own. CONFIG REWRITE
 //! therefore omits a definition that adds nothing to `requirepass`. Any other definition must repeat the password,
 //! because Redis ignores `requirepass` beside it. That copy is marked, so that an edited `requirepass` replaces it.
-//! ACL SAVE marks its copy too.
 //!
-//! Invariants: loading never leaves the user open if `requirepass` is set, and never removes an unmarked password.
+//! Invariants: loading never leaves the user open if `requirepass` is set, and never removes an unmarked password or
+//! the last one.
 //!
 //! Counterpart in C Redis: none. There, a definition always overrides `requirepass`.
 
-use super::file_syntax::for_each_line;
 use super::user::{RuleContext, SanitizePayload, User, hash};
-use super::users::DEFAULT;
 
 /// Returns the rules that mark a hash as a copy of `requirepass`. They remove the password and add it again, so they
 /// have no effect in Redis, and disappear when Redis rewrites the file.
@@ -20,29 +18,19 @@ fn copy_marker(digits: &[u8]) -> [Vec<u8>; 2] {
 }
 
 impl User {
-    /// Gives `requirepass` to the default user, in place of `nopass` or of a copy that `rules` mark. An empty one only
-    /// removes that copy. `rules` are the words of the `user` line that defined the user, if any.
+    /// Gives `requirepass` to the default user, in place of `nopass` or of a copy that `rules` mark. `rules` are the
+    /// words of the `user` line that defined the user, if any.
     pub fn apply_requirepass(&mut self, requirepass: &[u8], rules: &[Vec<u8>]) {
+        // An operator who sees the hash in the line may delete `requirepass` as redundant, which must not open the server.
+        if requirepass.is_empty() {
+            return;
+        }
         let count = self.passwords.len();
         self.passwords.retain(|known| !rules.windows(2).any(|pair| pair == copy_marker(known)));
-        if self.nopass || self.passwords.len() < count {
-            if !requirepass.is_empty() && !self.passwords.contains(&hash(requirepass)) {
-                self.passwords.push(hash(requirepass));
-            }
-            self.nopass = self.passwords.is_empty();
+        if (self.nopass || self.passwords.len() < count) && !self.passwords.contains(&hash(requirepass)) {
+            self.passwords.push(hash(requirepass));
+            self.nopass = false;
         }
-    }
-
-    /// Like `apply_requirepass`, for the default user of the ACL file `text`. Without `requirepass` the copy stays,
-    /// because operators remove that line once the ACL file has the password.
-    pub fn apply_requirepass_to_acl_file(&mut self, requirepass: &[u8], text: &[u8]) {
-        let mut rules = Vec::new();
-        for_each_line(text, |_, words| {
-            if !requirepass.is_empty() && words.get(1) == Some(&DEFAULT) {
-                rules = words.iter().map(|word| word.to_vec()).collect();
-            }
-        });
-        self.apply_requirepass(requirepass, &rules);
     }
 
     /// Returns true if `requirepass` alone recreates this default user.

@@ -124,14 +124,11 @@ impl Users {
         Ok(user)
     }
 
-    /// Serializes all users in the ACL file format. The default user's copy of `requirepass` is marked.
-    pub fn to_text(&self, requirepass: &[u8]) -> Vec<u8> {
+    /// Serializes all users in the ACL file format.
+    pub fn to_text(&self) -> Vec<u8> {
         let mut text = Vec::new();
         for user in self.iter() {
             user.describe(&mut text);
-            if *user.name == *DEFAULT {
-                user.mark_requirepass(requirepass, &mut text);
-            }
             text.push(b'\n');
         }
         text

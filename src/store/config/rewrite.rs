@@ -50,7 +50,7 @@ struct OldLine {
 
 impl OldLine {
     fn parse(line: &[u8]) -> OldLine {
-        let text = text_file::trim(line.strip_suffix(b"\n").unwrap_or(line));
+        let text = line.trim_ascii();
         if matches!(text, [] | [b'#', ..]) {
             return OldLine { text: text.to_vec(), words: Vec::new() };
         }

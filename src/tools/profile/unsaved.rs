@@ -118,14 +118,13 @@ fn read_users(config: &Config, cwd: &Path, all_channels: bool) -> Option<Users> 
     let commands = Commands::new(specs::all());
     let context = RuleContext { commands: &commands, all_channels };
     let mut users = vec![acl::User::default_user(context)];
-    let mut text = Vec::new();
     if !config.aclfile.is_empty() {
-        text = fs::read(cwd.join(&config.aclfile)).ok()?;
+        let text = fs::read(cwd.join(&config.aclfile)).ok()?;
         users.extend(acl::users::read_file(&text, "", context).ok()?);
     }
     let is_default = |user: &acl::User| *user.name == *acl::users::DEFAULT;
     for user in users.iter_mut().filter(|user| is_default(user)) {
-        user.apply_requirepass_to_acl_file(&config.requirepass, &text);
+        user.apply_requirepass(&config.requirepass, &[]);
     }
     for line in &config.user {
         let (name, rules) = line.words.split_first()?;

@@ -90,13 +90,23 @@ fn edited_requirepass_keeps_the_rules_and_other_passwords_of_the_default_user() 
 }
 
 #[test]
-fn removed_requirepass_takes_its_copy_with_it() {
-    for (rules, left) in [("-flushall", ""), (">extra", "extra")] {
-        let server = start("requirepass old\n", &[]);
-        run(&server, "old", &[&format!("ACL SETUSER default {rules}"), "CONFIG REWRITE"]);
-        edit(&server, "");
-        assert_eq!(accepted(&restart(server, &[])), [left]);
-    }
+fn removed_requirepass_leaves_the_password_that_the_user_line_shows() {
+    let server = start("requirepass old\nuser default on >old ~* &* +@all -flushall\n", &[]);
+    run(&server, "old", &["CONFIG REWRITE"]);
+    edit(&server, "");
+    let server = restart(server, &[]);
+    assert_eq!(accepted(&server), ["old"]);
+    run(&server, "old", &["ACL SETUSER default nopass", "CONFIG REWRITE"]);
+    assert_eq!(accepted(&restart(server, &[])), [""]);
+}
+
+#[test]
+fn config_rewrite_saves_a_return_to_the_password_of_the_start() {
+    let private = TempDir::new();
+    let server = start(&format!("include {}\n", private.write("private.conf", "requirepass old\n")), &[]);
+    private.write("private.conf", "requirepass new\n");
+    run(&server, "old", &["CONFIG SET requirepass new", "CONFIG SET requirepass old", "CONFIG REWRITE"]);
+    assert_eq!(accepted(&restart(server, &[])), ["old"]);
 }
 
 #[test]
@@ -203,20 +213,14 @@ fn acl_file_without_a_default_password_keeps_requirepass() {
 }
 
 #[test]
-fn requirepass_can_be_changed_after_acl_save() {
+fn outdated_requirepass_never_overrides_the_acl_file() {
     let dir = TempDir::new();
     let server = start(&format!("requirepass old\naclfile {}\n", dir.write("users.acl", "")), &[]);
-    run(&server, "old", &["ACL SAVE"]);
-    edit(&server, "new");
+    run(&server, "old", &["CONFIG SET requirepass new", "CONFIG REWRITE", "ACL SAVE"]);
+    edit(&server, "old");
     let server = restart(server, &[]);
     assert_eq!(accepted(&server), ["new"]);
-    // The ACL file keeps the server closed without `requirepass`.
-    run(&server, "new", &["ACL SAVE"]);
-    edit(&server, "");
-    let server = restart(server, &[]);
-    assert_eq!(accepted(&server), ["new"]);
-    let Some(redis) = redis7_binary("redis-server") else { return };
-    assert_eq!(accepted(&start_program(&redis, server.into_dir(), &[])), ["new"]);
+    assert!(server.log().contains("requirepass has no effect"));
 }
 
 #[test]

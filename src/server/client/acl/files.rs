@@ -89,7 +89,7 @@ impl AclState {
         let fresh = User::default_user(grammar);
         text.split(|byte| byte.is_ascii_whitespace()).for_each(|rule| self.warn_of_first_args(rule));
         let before = self.users.replace(users, fresh);
-        self.users.default_user_mut().apply_requirepass_to_acl_file(&config.requirepass, &text);
+        self.users.default_user_mut().apply_requirepass(&config.requirepass, &[]);
         Ok(before)
     }
 
@@ -130,16 +130,14 @@ impl AclState {
     }
 
     /// Implements ACL SAVE.
-    pub fn save_file(&self, config: &Config, is_requirepass_saved: bool) -> Result<(), CmdError> {
+    pub fn save_file(&self, config: &Config) -> Result<(), CmdError> {
         if config.aclfile.is_empty() {
             return Err(CmdError::Fixed(NO_FILE));
         }
         let path = Path::new(&config.aclfile);
         let old = path.is_file().then(|| std::fs::read(path).ok()).flatten().unwrap_or_default();
-        // At a restart, an outdated `requirepass` must not replace a password from CONFIG SET.
-        let marked: &[u8] = if is_requirepass_saved { &config.requirepass } else { b"" };
         let _exempt = fsync::allow(Exemption::Command);
-        rewrite_with_secrets(path, &old, &self.users.to_text(marked), NEW_FILE_MODE).map_err(|error| {
+        rewrite_with_secrets(path, &old, &self.users.to_text(), NEW_FILE_MODE).map_err(|error| {
             log::warn!("Saving the ACL file {} failed: {}", config.aclfile, reason(&error));
             CmdError::Fixed("ERR There was an error trying to save the ACLs. The server's log has the reason.")
         })

@@ -66,8 +66,8 @@ impl Cluster<'_> {
             let (some, rest) = slots.split_at(self.next_batch_len(source, slots)?);
             if let Err(text) = self.move_slots(source, target, some, progress) {
                 output::error(match progress {
-                    Progress::Keys => format!("clusterManagerMoveSlot failed: {text}"),
-                    Progress::Slots => format!("\n*** clusterManagerMoveSlot: {text}"),
+                    Progress::Keys => format!("Moving the slot failed: {text}"),
+                    Progress::Slots => format!("\n*** Moving a slot failed: {text}"),
                 });
                 return Err(CliError::new(format!(
                     "These slots may be partially migrated: {}. No keys are lost: run redis-cli --cluster fix \
