@@ -246,10 +246,9 @@ impl Cluster {
             (Access::Closed, sender) if sender.is_open() && is_joining() => return Err(Refusal::OpenSender),
             (Access::Ready, Access::Closed) if is_protected && (is_member() || is_joining()) => self.close_bus(),
             // Only a node that cannot pair has a reason to join without it.
-            (Access::Ready, sender) if !is_protected && sender != Access::Unsupported => {
-                if is_joining() && self.open_member().is_none() {
-                    return Err(Refusal::NotPaired);
-                }
+            (Access::Ready, Access::Unsupported) => {}
+            (Access::Ready, _) if !is_protected && is_joining() && self.open_member().is_none() => {
+                return Err(Refusal::NotPaired);
             }
             _ => {}
         }
