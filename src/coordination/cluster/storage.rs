@@ -141,11 +141,13 @@ impl Cluster {
     /// master may have returned to Redis' standard rule, under which they all vote.
     pub(super) fn epoch_for_pong(&mut self, to: Option<Peer>) -> u64 {
         let is_to_master = to.and_then(|peer| self.nodes.get(peer)).is_some_and(|node| node.is_master());
-        let may_count = self.is_voting_member(MYSELF) || self.nodes.me().owns_slots();
+        let is_voter = self.is_voting_member(MYSELF);
+        let may_count = is_voter || self.nodes.me().owns_slots();
         if !is_to_master || !may_count || self.rule_disabled(Rule::PongHasDurableEpoch) {
             return self.current_epoch;
         }
-        if self.storage.durable_epoch < self.current_epoch && self.storage.is_idle() {
+        // A failed sync silences the node, so only a node whose consent is needed begins one.
+        if is_voter && self.storage.durable_epoch < self.current_epoch && self.storage.is_idle() {
             self.storage.request_sync();
         }
         self.storage.durable_epoch

@@ -9,7 +9,9 @@ use redstart_os::net::stream::is_loopback;
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
 use redstart_store::command::spec::*;
-use redstart_store::config::{Change, ErrorReplyText, SetContext, command, get_many, lookup, newer, set_many, set_one};
+use redstart_store::config::{
+    Change, ErrorReplyText, SetContext, command, get_many, is_secret, lookup, newer, set_many, set_one,
+};
 
 use super::{ServerCommand, ServerHandler};
 use crate::Server;
@@ -116,6 +118,7 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         if let Some(warning) = newer::find(name).and_then(|later| later.warning(value)) {
             log::warn!("CONFIG SET: {warning}");
         }
+        srv.config.named_secrets.extend(lookup(name).filter(|_| is_secret(name)).map(|directive| directive.name));
         // An unchanged value is not applied, but ACL SETUSER may have opened the default user since it was set.
         if name.eq_ignore_ascii_case(b"requirepass") {
             srv.acl.users.default_user_mut().apply_requirepass(value, &[]);

@@ -13,7 +13,7 @@ mod prepare;
 use std::path::{Path, PathBuf};
 
 use redstart_os::sys::{crash, log as server_log, title};
-use redstart_store::config::{CompatVersion, Config, Directive, MaxmemoryPolicy, is_secret};
+use redstart_store::config::{CompatVersion, Config, Directive, MaxmemoryPolicy};
 use redstart_store::keyspace::SHARED_INTEGERS;
 use redstart_store::value::compression::CompressionMode;
 
@@ -277,10 +277,6 @@ impl Server {
 
     /// Updates the server after changes to the `changed` directives have been committed.
     pub(crate) fn apply_config_changes(&mut self, changed: &[&'static Directive]) {
-        // A secret from CONFIG SET is newer than any edit of an included file.
-        for directive in changed.iter().filter(|directive| is_secret(directive.name.as_bytes())) {
-            self.config.included.remove(directive.name);
-        }
         APPLY_RULES.iter().filter(|rule| rule.trigger(changed).is_some()).for_each(|rule| (rule.run)(self));
         let (settings, config) = (&self.ks.settings, &self.config);
         if settings.module_values != config.module_values || settings.module_texts != config.module_texts {

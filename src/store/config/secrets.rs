@@ -16,11 +16,12 @@ pub fn clear_included(config: &mut Config, included: &BTreeMap<&'static str, Vec
     for (&name, value) in included.iter().filter(|(name, _)| is_secret(name.as_bytes())) {
         let Some(directive) = lookup(name.as_bytes()) else { continue };
         let running = directive.get(config);
-        if running.is_empty() {
+        let is_named = config.named_secrets.contains(name);
+        if running.is_empty() && !is_named {
             continue;
         }
         // If the server still has the included value from its start, the file's present value is the newer one.
-        let is_outdated = config.included.insert(name, value.clone()).as_ref() == Some(&running);
+        let is_outdated = config.included.insert(name, value.clone()).as_ref() == Some(&running) && !is_named;
         if (*value == running || is_outdated && !value.is_empty()) && directive.set(config, &[Vec::new()]).is_ok() {
             config.included.remove(name);
         }

@@ -101,12 +101,15 @@ fn removed_requirepass_leaves_the_password_that_the_user_line_shows() {
 }
 
 #[test]
-fn config_rewrite_saves_a_return_to_the_password_of_the_start() {
-    let private = TempDir::new();
-    let server = start(&format!("include {}\n", private.write("private.conf", "requirepass old\n")), &[]);
-    private.write("private.conf", "requirepass new\n");
-    run(&server, "old", &["CONFIG SET requirepass new", "CONFIG SET requirepass old", "CONFIG REWRITE"]);
-    assert_eq!(accepted(&restart(server, &[])), ["old"]);
+fn config_set_outranks_an_edited_include() {
+    for passwords in [&["new", "old"][..], &["old"], &[""]] {
+        let private = TempDir::new();
+        let server = start(&format!("include {}\n", private.write("private.conf", "requirepass old\n")), &[]);
+        private.write("private.conf", "requirepass new\n");
+        let changes: Vec<_> = passwords.iter().map(|password| format!("CONFIG SET requirepass {password}")).collect();
+        run(&server, "old", &changes.iter().map(String::as_str).chain(["CONFIG REWRITE"]).collect::<Vec<_>>());
+        assert_eq!(accepted(&restart(server, &[])), passwords[passwords.len() - 1..]);
+    }
 }
 
 #[test]

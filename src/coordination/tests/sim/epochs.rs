@@ -158,9 +158,11 @@ fn master_that_is_not_a_voter_reports_only_a_durable_epoch() {
     world.back_up();
     let epoch = world.apply(0, |core, _| core.bump_epoch()).unwrap();
     world.until("the epoch spreads", TIMEOUT, |w| w.nodes[1].core.current_epoch() >= epoch);
+    world.run(TIMEOUT);
     world.hold_rules.push((1, 0, pong));
     world.until("a PONG is held", TIMEOUT, |w| w.held_count() > 0);
     let reported = world.take_held()[0].current_epoch;
+    assert!(reported < epoch, "the master needs no working disk for an epoch that nobody waits for");
     world.power_off(1);
     world.start(1);
     assert!(world.nodes[1].core.current_epoch() >= reported);

@@ -603,6 +603,8 @@ directives! {
         /// Values set by included files, keyed by directive name. CONFIG REWRITE needs them because it does not modify
         /// included files.
         included: BTreeMap<&'static str, Vec<u8>> = BTreeMap::new();
+        /// The secret directives that CONFIG SET has named. Their values outrank an edit of an included file.
+        named_secrets: std::collections::BTreeSet<&'static str> = Default::default();
         /// The `sentinel …` lines of the configuration, stored only in sentinel mode.
         sentinel: Vec<RawDirective> = Vec::new();
         /// The percentage of `available_memory` that `maxmemory` was given as, if it was not given in bytes.
