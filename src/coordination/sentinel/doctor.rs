@@ -9,7 +9,7 @@ use redstart_base::millis::Millis;
 use super::core::{Facts, Level, Refusal, Sentinel};
 use super::instance::{InstanceId, Key, Master, Peer, Role, Server};
 use super::instance_link::Rejection;
-use super::selection::{DataOrigin, data_origin};
+use super::recency::{DataOrigin, data_origin};
 
 /// How long a SENTINEL DOCTOR diagnosis must stay the same before it is logged. The delay hides the failures that every
 /// check reports briefly at startup.

@@ -19,7 +19,7 @@ use super::election::Outcome;
 use super::fail_point::FailPoint;
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Reconf, Replica, Role, Server};
 use super::instance_link::{InstanceLink, PendingRequest};
-use super::selection::is_ahead;
+use super::recency::seems_newer;
 
 /// Before starting a leader election, a sentinel waits this long multiplied by its rank (its position in id order). The
 /// delay is longer than the spread of the times at which the sentinels reach ODOWN.
@@ -307,7 +307,7 @@ impl Sentinel {
         // A restart gives the master a new replication id. A replica that has synced with the current id has nothing
         // that the master lost, even if it has more keys.
         let has_synced = replica.info.synced_replid.as_ref() == Some(&master.server.info.replid);
-        let has_lost_data = !has_synced && is_ahead(&replica.info, &master.server.info);
+        let has_lost_data = !has_synced && seems_newer(&replica.info, &master.server.info);
         self.replaces_healthy_master(facts, master) && is_disconnected && !has_lost_data
     }
 

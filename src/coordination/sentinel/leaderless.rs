@@ -10,7 +10,7 @@
 use super::core::{Facts, Level, Sentinel};
 use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Master, Replica, Role, Server};
-use super::selection::is_ahead;
+use super::recency::seems_newer;
 
 /// After a master has handed over its role with FAILOVER TO, the sentinel that ordered this announces the new master
 /// within this time, unless it has stopped.
@@ -53,7 +53,7 @@ impl Sentinel {
     pub(super) fn is_behind_replica(&self, facts: &Facts, master: &Master) -> bool {
         let is_better = |replica: &Replica| {
             let server = &replica.server;
-            server.down_since.is_none() && server.info.priority != 0 && is_ahead(&server.info, &master.server.info)
+            server.down_since.is_none() && server.info.priority != 0 && seems_newer(&server.info, &master.server.info)
         };
         self.has_no_leader(facts, master) && master.replicas.values().any(is_better)
     }
@@ -62,7 +62,7 @@ impl Sentinel {
     /// master, provided that it has the newest data.
     pub(super) fn restore_master_role(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
-        let is_better = |replica: &Replica| is_ahead(&replica.server.info, &master.server.info);
+        let is_better = |replica: &Replica| seems_newer(&replica.server.info, &master.server.info);
         let has_newest_data = master.server.info.keys > 0 && !master.replicas.values().any(is_better);
         // Wait after voting for a failover: the master may have the newest data only because it has just synchronized
         // with the replica that another sentinel is promoting.

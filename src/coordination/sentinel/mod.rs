@@ -26,6 +26,7 @@ pub mod lease_command;
 mod members;
 mod permissions;
 mod polls;
+mod recency;
 mod reconfirm;
 mod renewal;
 mod roles;

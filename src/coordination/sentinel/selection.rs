@@ -12,63 +12,9 @@ use redstart_base::millis::Millis;
 
 use super::core::{Facts, Sentinel};
 use super::fail_point::FailPoint;
-use super::info::{Info, is_replid_set};
 use super::instance::{Key, Master, Replica, Role, Server};
 use super::instance_link::InstanceLink;
-
-/// How a replica's data relates to its master's, ordered from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum DataOrigin {
-    Synced,
-    /// The replica has not synchronized with this master yet, but shares an earlier replication id with it.
-    SharedHistory,
-    /// The replica came from another group, or restarted from an AOF without knowing its replication id.
-    Unrelated,
-}
-
-/// Classifies the origin of a replica's data. A server that has just become a replica still has its own data, whose
-/// offset may be higher than the master's.
-pub(super) fn data_origin(master: &Server, replica: &Server) -> DataOrigin {
-    let (master_info, info) = (&master.info, &replica.info);
-    let followed_ms = replica.info_at.map_or(0, |at| at.since(replica.followed_since));
-    // The replica has synchronized if its link is up, or went down after it began to follow this master. The margin of
-    // one second is needed because INFO reports the downtime in whole seconds.
-    let has_synced = info.is_link_up || (0..followed_ms - 1_000).contains(&info.link_down_ms);
-    let has_replid = |replid: &str| [&info.replid, &info.replid2].into_iter().any(|known| known == replid);
-    match () {
-        () if has_synced || !is_replid_set(&master_info.replid) || info.replid == master_info.replid => {
-            DataOrigin::Synced
-        }
-        () if has_replid(&master_info.replid) => DataOrigin::SharedHistory,
-        () if is_replid_set(&master_info.replid2) && has_replid(&master_info.replid2) => DataOrigin::SharedHistory,
-        () => DataOrigin::Unrelated,
-    }
-}
-
-/// Returns true if the server described by `info` has no keys while `other` has some. Returns false if the server is
-/// known to be empty because the keys were deleted, not lost.
-fn lacks_data_of(info: &Info, other: &Info) -> bool {
-    let continues = [&info.replid, &info.replid2].contains(&&other.replid) && info.offset >= other.offset;
-    !info.has_data() && other.has_data() && !continues && !info.had_keys
-}
-
-/// Returns true if this replica has not been connected to its master since it started, so its data may be of any age.
-fn has_only_its_files(info: &Info) -> bool {
-    info.role == Some(Role::Replica) && !info.is_link_up && info.link_down_ms < 0
-}
-
-/// Returns true if this replica has started from files that do not give their offset, such as an AOF after a crash.
-fn has_unknown_offset(info: &Info) -> bool {
-    has_only_its_files(info) && info.offset <= 1
-}
-
-/// Returns true if a replica may have writes that its restarted master lacks.
-pub(super) fn is_ahead(replica: &Info, master: &Info) -> bool {
-    let has_more_keys = replica.replid != master.replid && replica.keys > master.keys;
-    let has_higher_offset =
-        replica.offset > master.offset && !(has_unknown_offset(master) && has_only_its_files(replica));
-    lacks_data_of(master, replica) || !lacks_data_of(replica, master) && (has_higher_offset || has_more_keys)
-}
+use super::recency::{data_origin, has_only_its_files, has_unknown_offset, lacks_data_of};
 
 impl Sentinel {
     pub(super) fn is_up(&self, server: &Server) -> bool {
