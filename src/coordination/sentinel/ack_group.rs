@@ -16,6 +16,7 @@ use redstart_base::millis::Millis;
 use redstart_base::resp::reader::Element;
 
 use super::core::{Facts, Level, Sentinel};
+use super::failover::{Failover, Protocol};
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Server};
 use super::instance_link::PendingRequest;
 use crate::repl::group::{Report, Term, Voter, choose, outage_without};
@@ -94,10 +95,10 @@ impl Master {
     /// server is the master already, and must not be promoted again if it has lost that role since.
     pub(super) fn promotion_command(&self) -> Option<Vec<String>> {
         let failover = self.failover.as_ref()?;
-        if failover.is_handed_over && self.is_ack_group() {
+        if failover.is_handed_over() && self.is_ack_group() {
             return Some(vec!["PING".into()]);
         }
-        let ballot = failover.ballot?;
+        let ballot = failover.ballot()?;
         let (term, offset) = ballot.elected?;
         Some(vec!["SLAVEOF".into(), "LEAD".into(), format!("{} {term} {offset}", ballot.term)])
     }
@@ -135,7 +136,7 @@ impl Sentinel {
         takes_part: impl Fn(InstanceId, &Server, &Report) -> bool,
     ) -> (Vec<InstanceId>, Vec<Voter<'_>>) {
         let master = &self.masters[&key];
-        let excludes_master = master.failover.as_ref().is_some_and(|failover| failover.excludes_master);
+        let excludes_master = master.failover.as_ref().is_some_and(Failover::excludes_master);
         let mut instances = Vec::new();
         let mut voters = Vec::new();
         for (instance, server) in master.servers(key) {
@@ -230,10 +231,9 @@ impl Sentinel {
         }
     }
 
-    /// Advances the election of the failover that began at `started`.
-    pub(super) fn advance_election(&mut self, facts: &Facts, key: Key, started: Millis) -> Step {
-        let master = &self.masters[&key];
-        let Some(ballot) = master.failover.as_ref().and_then(|failover| failover.ballot) else {
+    pub(super) fn advance_election(&mut self, facts: &Facts, key: Key, failover: &Failover) -> Step {
+        let (master, started) = (&self.masters[&key], failover.started);
+        let Some(ballot) = failover.ballot() else {
             return self.fence_servers(facts, key, started);
         };
         let waited = facts.now.since(ballot.since);
@@ -292,10 +292,7 @@ impl Sentinel {
     }
 
     pub(super) fn set_ballot(&mut self, key: Key, ballot: Option<Ballot>) {
-        let master = self.masters.get_mut(&key).expect("master exists");
-        if let Some(failover) = &mut master.failover {
-            failover.ballot = ballot;
-        }
+        self.update_failover(key, |failover| failover.protocol = Protocol::Election(ballot));
     }
 
     /// Ends the failover by promoting the monitored master again.

@@ -42,7 +42,7 @@ pub(super) enum Outcome {
 impl Master {
     /// Returns the epoch in which this sentinel is requesting votes for itself, if it is doing so.
     pub(super) fn candidacy_epoch(&self) -> Option<u64> {
-        let election = self.failover.as_ref().filter(|it| it.state == State::WaitStart && !it.is_forced);
+        let election = self.failover.as_ref().filter(|it| it.state == State::WaitStart && !it.is_forced());
         election.map(|failover| failover.epoch).or(self.reconfirmation_epoch())
     }
 }
@@ -66,7 +66,7 @@ impl Sentinel {
         }
         let mut links = Vec::new();
         for master in self.masters.values_mut().filter(|master| master.candidacy_epoch().is_some()) {
-            master.failover.take_if(|failover| failover.state == State::WaitStart && !failover.is_forced);
+            master.failover.take_if(|failover| failover.state == State::WaitStart && !failover.is_forced());
             master.reconfirmation = None;
             links.extend(master.peers.values().map(|peer| peer.instance_link));
         }

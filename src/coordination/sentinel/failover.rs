@@ -17,33 +17,24 @@ use super::ack_group::{Ballot, Step};
 use super::core::{Action, Facts, Level, Refusal, Sentinel};
 use super::election::Outcome;
 use super::fail_point::FailPoint;
-use super::instance::{FailoverBackoff, InstanceId, Key, Master, Reconf, Replica, Role, Server};
-use super::instance_link::{InstanceLink, PendingRequest};
-use super::recency::seems_newer;
+use super::handover::{Handover, REPLICAS_LAG};
+use super::instance::{FailoverBackoff, InstanceId, Key, Master, Replica, Role, Server};
+use super::instance_link::InstanceLink;
 
 /// Before starting a leader election, a sentinel waits this long multiplied by its rank (its position in id order). The
 /// delay is longer than the spread of the times at which the sentinels reach ODOWN.
 pub(super) const RANK_MS: i64 = 250;
-/// The time that a master has to reply to FAILOVER TO.
-const REPLY_MS: i64 = 1_000;
 /// When SENTINEL FAILOVER replaces a healthy master, it waits this long for a replica to connect to that master.
 const LINK_MS: i64 = 10_000;
 /// Replica selection waits this long for a current INFO from each server. The longer `HEALTHY_CHOICE_MS` applies while
 /// the master still accepts writes.
 const CHOICE_MS: i64 = 500;
 const HEALTHY_CHOICE_MS: i64 = 2_000;
-/// After a master has stepped down for FAILOVER TO, how long the sentinel waits before it promotes the replica itself.
-const TAKEOVER_MS: i64 = 500;
-/// The maximum time for which the master pauses writes during SENTINEL FAILOVER.
-const PAUSE_MAX_MS: i64 = 5_000;
 /// If SENTINEL FAILOVER cannot use FAILOVER TO, the sentinel pauses the master itself. The replica then has this long
 /// to receive the last writes.
 const CATCH_UP_MS: i64 = 200;
 /// REPLICAOF NO ONE is resent this long after its reply if the replica has not become a master.
 const REPEAT_MS: i64 = 2_000;
-const REPLICAS_LAG: &str = "the master is healthy and no suitable replica is connected to it and has caught up, so writes \
-                            would be lost. Try again, repair the replication link, or stop the master.";
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     WaitStart,
@@ -68,38 +59,69 @@ impl State {
     }
 }
 
+/// Why a failover runs.
+#[derive(Clone, Copy, Debug)]
+enum Cause {
+    /// A quorum of sentinels sees the master as down. `is_cut_off` is true if the master runs, but lacks the replicas
+    /// that `min-replicas-to-ack` needs.
+    Failure { is_cut_off: bool },
+    /// SENTINEL FAILOVER. `may_end_guarantee` is true if a replica may be promoted even if the election of
+    /// `min-replicas-to-ack` is impossible.
+    Command { may_end_guarantee: bool },
+}
+
+/// How the selected replica becomes the master.
+#[derive(Clone, Debug)]
+pub(super) enum Protocol {
+    /// The sentinel sends REPLICAOF NO ONE, and does not involve the master.
+    Direct,
+    Handover(Handover),
+    /// The servers hold an election (`min-replicas-to-ack`). It has a ballot once they have been asked for a fence.
+    Election(Option<Ballot>),
+}
+
 #[derive(Clone, Debug)]
 pub struct Failover {
     pub(crate) state: State,
     pub(crate) epoch: u64,
-    /// True if started by SENTINEL FAILOVER, which proceeds whether or not the master is down.
-    pub(crate) is_forced: bool,
+    cause: Cause,
+    pub(super) protocol: Protocol,
     pub(crate) promoted: Option<Key>,
     pub(super) started: Millis,
+    /// When `state` was entered.
     pub(super) since: Millis,
-    /// True if the master promotes the replica itself, through FAILOVER TO.
-    pub(super) is_handed_over: bool,
-    /// The master's replication id when the replica was selected.
-    master_replid: String,
     /// True once the promoted replica has acknowledged REPLICAOF NO ONE.
     pub(super) is_promotion_acked: bool,
-    /// The election among the servers, once they have been asked for a fence (`min-replicas-to-ack`).
-    pub(super) ballot: Option<Ballot>,
-    /// False once the failover has turned to an election among the servers instead of FAILOVER TO.
-    pub(super) may_hand_over: bool,
-    /// True if that election must choose another server than the master.
-    pub(super) excludes_master: bool,
-    /// True if a replica may be promoted even if that election is impossible.
-    may_end_guarantee: bool,
 }
 
 impl Failover {
+    /// Returns true if SENTINEL FAILOVER has started this failover, which then needs no votes.
+    pub(crate) fn is_forced(&self) -> bool {
+        matches!(self.cause, Cause::Command { .. })
+    }
+
     /// Returns true if the selected replica has already been promoted.
     pub(crate) fn is_promoted(&self) -> bool {
         self.state >= State::ReconfReplicas
     }
 
-    fn enter(&mut self, state: State, now: Millis) {
+    /// Returns true if an election among the servers must choose another server than the master.
+    pub(super) fn excludes_master(&self) -> bool {
+        !matches!(self.cause, Cause::Failure { is_cut_off: false })
+    }
+
+    pub(super) fn ballot(&self) -> Option<Ballot> {
+        match self.protocol {
+            Protocol::Election(ballot) => ballot,
+            _ => None,
+        }
+    }
+
+    pub(super) fn is_handed_over(&self) -> bool {
+        matches!(self.protocol, Protocol::Handover(Handover::Accepted { .. }))
+    }
+
+    pub(super) fn enter(&mut self, state: State, now: Millis) {
         (self.state, self.since) = (state, now);
     }
 }
@@ -171,22 +193,20 @@ impl Sentinel {
     fn begin_failover(&mut self, facts: &Facts, key: Key, is_forced: bool) {
         let now = facts.now;
         let epoch = self.next_epoch(key);
-        let may_end_guarantee = is_forced && !self.has_master_newest_data(facts, key);
+        let cause = match is_forced {
+            true => Cause::Command { may_end_guarantee: !self.has_master_newest_data(facts, key) },
+            false => Cause::Failure { is_cut_off: self.masters[&key].cut_off_since.is_some() },
+        };
         let master = self.masters.get_mut(&key).expect("master exists");
         master.failover = Some(Failover {
             state: State::WaitStart,
             epoch,
-            is_forced,
+            cause,
+            protocol: Protocol::Direct,
             promoted: None,
             started: now,
             since: now,
-            is_handed_over: false,
-            master_replid: String::new(),
             is_promotion_acked: false,
-            ballot: None,
-            may_hand_over: true,
-            excludes_master: is_forced || master.cut_off_since.is_some(),
-            may_end_guarantee,
         });
         // Replica selection needs a current INFO from every server.
         for replica in master.replicas.values_mut() {
@@ -215,39 +235,40 @@ impl Sentinel {
         self.current_epoch
     }
 
-    fn advance_failover(&mut self, facts: &Facts, key: Key) {
-        let Some(failover) = &self.masters[&key].failover else { return };
-        match failover.state {
-            State::WaitStart if failover.is_forced => self.on_elected(facts, key),
-            State::WaitStart => self.wait_for_votes(facts, key, failover.clone()),
-            State::SelectReplica if self.needs_election(facts, &self.masters[&key]) => {
-                self.elect_candidate(facts, key, failover.clone());
+    /// Runs the step of the current state. Each step reads a copy of the failover, and changes the original through
+    /// `update_failover`.
+    pub(super) fn advance_failover(&mut self, facts: &Facts, key: Key) {
+        let Some(failover) = &self.masters[&key].failover.clone() else { return };
+        match (failover.state, failover.promoted) {
+            (State::WaitStart, _) if failover.is_forced() => self.on_elected(facts, key),
+            (State::WaitStart, _) => self.wait_for_votes(facts, key, failover),
+            (State::SelectReplica, _) if self.needs_election(facts, &self.masters[&key], failover) => {
+                self.elect_candidate(facts, key, failover);
             }
-            State::SelectReplica => self.select_candidate(facts, key, failover.clone()),
-            State::HandOver
-                if facts.now.since(failover.since) > REPLY_MS
-                    || !self.is_answering(facts, &self.masters[&key].server) =>
-            {
-                self.log(Level::Warning, "The master has not replied to FAILOVER TO. Continuing without it.");
-                self.skip_handover(facts, key);
-            }
-            State::HandOver => {}
-            State::SendReplicaofNoOne => self.promote(facts, key),
-            State::WaitPromotion => self.wait_for_promotion(facts, key, failover.clone()),
-            State::ReconfReplicas => self.reconfigure_replicas(facts, key),
+            (State::SelectReplica, _) => self.select_candidate(facts, key, failover),
+            (State::HandOver, _) => self.wait_for_handover_reply(facts, key, failover),
+            (State::SendReplicaofNoOne, Some(replica)) => self.promote(facts, key, failover, replica),
+            (State::WaitPromotion, Some(replica)) => self.wait_for_promotion(facts, key, failover, replica),
+            (State::ReconfReplicas, Some(replica)) => self.reconfigure_replicas(facts, key, failover, replica),
+            (_, None) => debug_assert!(false, "the states after the selection have a replica"),
         }
     }
 
-    fn enter_failover_state(&mut self, facts: &Facts, key: Key, state: State) {
-        let master = self.masters.get_mut(&key).expect("master exists");
-        master.failover.iter_mut().for_each(|failover| failover.enter(state, facts.now));
+    pub(super) fn update_failover(&mut self, key: Key, update: impl FnOnce(&mut Failover)) {
+        if let Some(failover) = self.masters.get_mut(&key).and_then(|master| master.failover.as_mut()) {
+            update(failover);
+        }
+    }
+
+    pub(super) fn enter_failover_state(&mut self, facts: &Facts, key: Key, state: State) {
+        self.update_failover(key, |failover| failover.enter(state, facts.now));
     }
 
     fn reaches_majority(&self, master: &Master) -> bool {
         1 + master.peers.values().filter(|peer| peer.down_since.is_none()).count() >= master.majority()
     }
 
-    fn wait_for_votes(&mut self, facts: &Facts, key: Key, failover: Failover) {
+    fn wait_for_votes(&mut self, facts: &Facts, key: Key, failover: &Failover) {
         if self.masters[&key].vote.epoch < failover.epoch {
             self.vote(facts, key, failover.epoch, &self.id.clone());
         }
@@ -285,57 +306,15 @@ impl Sentinel {
         self.advance_failover(facts, key);
     }
 
-    /// Like `is_up`, but a recent INFO reply makes up for the Pub/Sub connection. A handover leaves that connection idle, so
-    /// the sentinel may just be reopening it.
-    fn is_answering(&self, facts: &Facts, server: &Server) -> bool {
-        let Some(link) = self.instance_links.get(&server.instance_link) else { return false };
-        let has_answered = server.info_at.is_some_and(|at| facts.now.since(at) <= REPLY_MS);
-        link.is_up() || link.connected_at().is_some() && has_answered
-    }
-
-    /// Returns true if SENTINEL FAILOVER is replacing a master that still accepts writes.
-    fn replaces_healthy_master(&self, facts: &Facts, master: &Master) -> bool {
-        let server = &master.server;
-        let is_healthy = server.down_since.is_none() && server.role == Role::Master && self.is_answering(facts, server);
-        is_healthy && !server.info.is_loading && master.failover.as_ref().is_some_and(|failover| failover.is_forced)
-    }
-
-    /// Returns true if promoting this replica could lose the writes of a healthy master, because the replica is not
-    /// connected to it. Returns false if the master has restarted with less data than the replica.
-    fn would_lose_writes(&self, facts: &Facts, master: &Master, replica: &Server) -> bool {
-        let is_disconnected = has_lost_link(replica) || self.follows_other_replica(master, replica);
-        // A restart gives the master a new replication id. A replica that has synced with the current id has nothing
-        // that the master lost, even if it has more keys.
-        let has_synced = replica.info.synced_replid.as_ref() == Some(&master.server.info.replid);
-        let has_lost_data = !has_synced && seems_newer(&replica.info, &master.server.info);
-        self.replaces_healthy_master(facts, master) && is_disconnected && !has_lost_data
-    }
-
-    /// Returns true if a replica replicates from another one, as it does if it has missed the last failover.
-    fn follows_other_replica(&self, master: &Master, replica: &Server) -> bool {
-        let Some((host, port)) = replica.upstream() else { return false };
-        let is_source =
-            |it: &Server| it.info.role == Some(Role::Replica) && self.matches_address(host, *port, &it.address);
-        master.replicas.values().any(|other| is_source(&other.server))
-    }
-
-    /// Returns true if a healthy master has accepted FAILOVER TO, but has never stepped down. A master that has stepped
-    /// down and was refused by the replica has a new replication id.
-    fn has_waited_for_lagging_replica(&self, facts: &Facts, master: &Master) -> bool {
-        let has_waited = |it: &Failover| it.is_handed_over && it.master_replid == master.server.info.replid;
-        self.replaces_healthy_master(facts, master) && master.failover.as_ref().is_some_and(has_waited)
-    }
-
     /// Returns true if the failover must hold an election among the servers. A healthy master hands over instead.
-    fn needs_election(&self, facts: &Facts, master: &Master) -> bool {
-        let has_begun = master.failover.as_ref().is_some_and(|failover| !failover.may_hand_over);
+    fn needs_election(&self, facts: &Facts, master: &Master, failover: &Failover) -> bool {
+        let has_begun = matches!(failover.protocol, Protocol::Election(_));
         has_begun || master.is_ack_group() && !self.replaces_healthy_master(facts, master)
     }
 
-    fn elect_candidate(&mut self, facts: &Facts, key: Key, failover: Failover) {
-        let master = self.masters.get_mut(&key).expect("master exists");
-        master.failover.iter_mut().for_each(|failover| failover.may_hand_over = false);
-        let why = match self.advance_election(facts, key, failover.started) {
+    fn elect_candidate(&mut self, facts: &Facts, key: Key, failover: &Failover) {
+        self.set_ballot(key, failover.ballot());
+        let why = match self.advance_election(facts, key, failover) {
             Step::Waiting => return,
             Step::Promote(replica) => return self.on_selected(facts, key, replica),
             Step::MasterElected => return self.reinstate_master(facts, key),
@@ -345,8 +324,8 @@ impl Sentinel {
         let master = &self.masters[&key];
         let name = &master.name;
         // The election of another sentinel has replaced this one, and may still succeed.
-        let is_replaced = failover.ballot.is_some() && master.vote.epoch > failover.epoch;
-        if failover.may_end_guarantee
+        let is_replaced = failover.ballot().is_some() && master.vote.epoch > failover.epoch;
+        if matches!(failover.cause, Cause::Command { may_end_guarantee: true })
             && !is_replaced
             && let Some(replica) = self.replica_to_force(facts, key)
         {
@@ -362,7 +341,7 @@ impl Sentinel {
         self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
     }
 
-    fn select_candidate(&mut self, facts: &Facts, key: Key, failover: Failover) {
+    fn select_candidate(&mut self, facts: &Facts, key: Key, failover: &Failover) {
         let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
         let is_healthy = self.replaces_healthy_master(facts, master);
         let is_current = |server: &Server| server.info_at >= Some(failover.started);
@@ -391,11 +370,7 @@ impl Sentinel {
     fn on_selected(&mut self, facts: &Facts, key: Key, replica: Key) {
         let instance = InstanceId::Replica(key, replica);
         self.emit(Level::Warning, "+selected-slave", instance, "");
-        let master = self.masters.get_mut(&key).expect("master exists");
-        if let Some(failover) = &mut master.failover {
-            failover.promoted = Some(replica);
-            failover.master_replid.clone_from(&master.server.info.replid);
-        }
+        self.update_failover(key, |failover| failover.promoted = Some(replica));
         self.emit(Level::Notice, "+failover-state-send-slaveof-noone", instance, "");
         self.announce_promotion(instance);
         let state =
@@ -407,122 +382,30 @@ impl Sentinel {
         self.advance_failover(facts, key);
     }
 
-    /// Sends FAILOVER TO to a healthy master, asking it to hand over to this replica. Returns true if the request was
-    /// sent.
-    fn request_handover(&mut self, facts: &Facts, key: Key, replica: Key) -> bool {
+    fn promote(&mut self, facts: &Facts, key: Key, failover: &Failover, replica: Key) {
         let master = &self.masters[&key];
-        let may_hand_over =
-            |failover: &&Failover| failover.may_hand_over && self.replaces_healthy_master(facts, master);
-        let Some(failover) = master.failover.as_ref().filter(may_hand_over) else {
-            return false;
-        };
-        if has_lost_link(&master.replicas[&replica].server) {
-            return false;
-        }
-        let (host, port) = self.announced_address(master, &master.replicas[&replica]);
-        let (epoch, pause) = (failover.epoch, handover_ms(master).to_string());
-        let args = ["FAILOVER", "TO", host, &port.to_string(), "TIMEOUT", &pause];
-        let request = args.iter().map(|word| word.as_bytes().to_vec()).collect();
-        self.send_request(InstanceId::Master(key), PendingRequest::HandOver { epoch }, request)
-    }
-
-    pub(super) fn on_handover_reply(&mut self, facts: &Facts, instance: InstanceId, epoch: u64, reply: Element<'_>) {
-        let key = instance.master();
-        let master = self.masters.get_mut(&key);
-        let failover = master.and_then(|master| master.failover.as_mut());
-        let Some(failover) = failover.filter(|it| it.epoch == epoch && it.state == State::HandOver) else { return };
-        let promoted = failover.promoted;
-        if let Element::Error(text) = reply {
-            if text.ends_with(b"already in progress.") {
-                return self.abort_to_keep_writes(key, "the master is running another FAILOVER. Wait for its result.");
-            }
-            let text = format!(
-                "The master rejected FAILOVER TO, so writes may be lost during this failover: {}",
-                String::from_utf8_lossy(text)
-            );
-            self.log(Level::Warning, text);
-            return self.skip_handover(facts, key);
-        }
-        failover.is_handed_over = true;
-        self.enter_failover_state(facts, key, State::WaitPromotion);
-        if let Some(promoted) = promoted {
-            self.emit(Level::Notice, "+failover-state-wait-promotion", InstanceId::Replica(key, promoted), "");
-        }
-    }
-
-    fn promote(&mut self, facts: &Facts, key: Key) {
-        let master = &self.masters[&key];
-        let Some((replica, since)) = master.failover.as_ref().and_then(|it| Some((it.promoted?, it.since))) else {
-            return;
-        };
         let instance = InstanceId::Replica(key, replica);
-        if !self.may_promote(facts, master) {
+        if !self.may_promote(facts, master, failover) {
             return;
         }
         if self.is_up(&master.replicas[&replica].server) && self.send_replicaof(instance, None) {
             self.emit(Level::Notice, "+failover-state-wait-promotion", instance, "");
             return self.enter_failover_state(facts, key, State::WaitPromotion);
         }
-        self.check_promotion_timeout(facts, key, replica, since);
+        self.check_promotion_timeout(facts, key, replica, failover.since);
     }
 
     /// Returns true once the replica can be promoted without losing writes that the old master is still acknowledging.
     /// For SENTINEL FAILOVER, that is after the pause in which the replica catches up. Otherwise it is after the
     /// master's write lease has expired.
-    fn may_promote(&self, facts: &Facts, master: &Master) -> bool {
-        let Some(failover) = &master.failover else { return false };
+    fn may_promote(&self, facts: &Facts, master: &Master, failover: &Failover) -> bool {
         let waited = facts.now.since(failover.since);
-        match failover.is_forced {
+        match failover.is_forced() {
             true => master.server.down_since.is_some() || waited >= CATCH_UP_MS,
             false => {
                 self.is_lease_over(master, failover.epoch, waited) || self.fails_at(FailPoint::PromotesDuringLease)
             }
         }
-    }
-
-    fn abort_to_keep_writes(&mut self, key: Key, why: &str) {
-        self.log(Level::Warning, format!("SENTINEL FAILOVER of '{}' is aborted: {why}", self.masters[&key].name));
-        // There is no backoff, which would delay the automatic failover if the master now stops.
-        self.emit(Level::Warning, "-failover-abort-no-good-slave", InstanceId::Master(key), "");
-        self.abandon_failover(key);
-    }
-
-    /// Returns to the selection of a replica, now by an election, if a direct promotion would end the guarantee of
-    /// `min-replicas-to-ack`. Returns false if it would not, or if the failover has already tried an election.
-    fn elect_instead_of_handover(&mut self, facts: &Facts, key: Key) -> bool {
-        let master = self.masters.get_mut(&key).expect("master exists");
-        let is_ack_group = master.is_ack_group();
-        let Some(failover) = master.failover.as_mut().filter(|it| is_ack_group && it.may_hand_over) else {
-            return false;
-        };
-        (failover.may_hand_over, failover.is_handed_over, failover.promoted) = (false, false, None);
-        failover.started = facts.now;
-        failover.enter(State::SelectReplica, facts.now);
-        true
-    }
-
-    /// Promotes the selected replica directly, as the fallback when FAILOVER TO is not possible. Pauses the master's
-    /// writes first. Aborts instead if the replica is known to lack writes of a healthy master.
-    fn skip_handover(&mut self, facts: &Facts, key: Key) {
-        if self.elect_instead_of_handover(facts, key) {
-            return;
-        }
-        let master = &self.masters[&key];
-        let selected = master.failover.as_ref().and_then(|failover| master.replicas.get(&failover.promoted?));
-        let is_disconnected = selected.is_some_and(|it| self.would_lose_writes(facts, master, &it.server));
-        if is_disconnected || self.has_waited_for_lagging_replica(facts, master) {
-            return self.abort_to_keep_writes(key, REPLICAS_LAG);
-        }
-        let ms = handover_ms(master).to_string().into_bytes();
-        self.send_request(
-            InstanceId::Master(key),
-            PendingRequest::Ignored,
-            vec![b"CLIENT".to_vec(), b"PAUSE".to_vec(), ms, b"WRITE".to_vec()],
-        );
-        let master = self.masters.get_mut(&key).expect("master exists");
-        master.failover.iter_mut().for_each(|failover| failover.is_handed_over = false);
-        self.enter_failover_state(facts, key, State::SendReplicaofNoOne);
-        self.advance_failover(facts, key);
     }
 
     /// Aborts the failover if the selected replica is down or `failover-timeout` has elapsed. The next attempt can
@@ -538,39 +421,25 @@ impl Sentinel {
         }
     }
 
-    fn wait_for_promotion(&mut self, facts: &Facts, key: Key, failover: Failover) {
-        let Some(replica) = failover.promoted else { return };
-        let waited = facts.now.since(failover.since);
+    fn wait_for_promotion(&mut self, facts: &Facts, key: Key, failover: &Failover, replica: Key) {
         let master = &self.masters[&key];
-        if failover.ballot.is_some_and(|ballot| ballot.is_lost_by(&master.replicas[&replica].server)) {
+        if failover.ballot().is_some_and(|ballot| ballot.is_lost_by(&master.replicas[&replica].server)) {
             return self.abort_failover(facts, key, "-failover-abort-slave-timeout", None);
         }
-        // FAILOVER TO can stall after the master has sent all its writes and stepped down, for example if the master
-        // cannot authenticate to the replica.
-        let is_stuck = master.server.role == Role::Replica && facts.now.since(master.server.role_since) > TAKEOVER_MS;
-        // A lost connection alone does not show that the master has stopped. A failed reconnection does.
-        let cannot_reconnect = |link: &InstanceLink| link.commands.is_none() && link.tried_at >= Some(failover.since);
-        let has_stopped = self.instance_links.get(&master.server.instance_link).is_some_and(cannot_reconnect);
-        let has_restarted = master.server.role == Role::Master && master.server.info.replid != failover.master_replid;
-        let is_late = waited > handover_ms(master) + REPLY_MS || has_stopped || has_restarted;
-        if failover.is_handed_over && (is_stuck || is_late) {
-            self.log(Level::Notice, "The master has not completed the handover (FAILOVER TO).");
-            self.send_request(
-                InstanceId::Master(key),
-                PendingRequest::Ignored,
-                vec![b"FAILOVER".to_vec(), b"ABORT".to_vec()],
-            );
-            return self.skip_handover(facts, key);
-        }
-        if !failover.is_handed_over {
-            self.resend_promotion(facts, key, replica, failover.since);
+        match &failover.protocol {
+            Protocol::Handover(Handover::Accepted { replid }) => {
+                if self.end_failed_handover(facts, key, failover, replid) {
+                    return;
+                }
+            }
+            _ => self.resend_promotion(facts, key, replica, failover.since),
         }
         self.check_promotion_timeout(facts, key, replica, failover.since);
     }
 
     /// Resends REPLICAOF NO ONE if its connection was lost, or if it was answered without effect. It is never repeated
     /// while the reply is outstanding, because each CONFIG REWRITE that comes with it blocks the replica for two fsyncs.
-    fn resend_promotion(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
+    pub(super) fn resend_promotion(&mut self, facts: &Facts, key: Key, replica: Key, since: Millis) {
         let it = &self.masters[&key].replicas[&replica];
         let sent_at = it.corrected_at.map_or(since, |at| at.max(since));
         let Some(link) = self.instance_links.get(&it.server.instance_link) else { return };
@@ -612,8 +481,8 @@ impl Sentinel {
         let Some(failover) = master.failover.as_mut().filter(|it| it.state == State::WaitPromotion) else { return };
         master.config_epoch = failover.epoch;
         failover.enter(State::ReconfReplicas, facts.now);
-        let (is_handed_over, started) = (failover.is_handed_over, failover.started);
-        let has_voted = failover.ballot.is_some() && master.server.info_at >= Some(started);
+        let (is_handed_over, started) = (failover.is_handed_over(), failover.started);
+        let has_voted = failover.ballot().is_some() && master.server.info_at >= Some(started);
         let (old, new) = (master.server.address.clone(), master.replicas[&replica].server.address.clone());
         let is_old_reachable = master.server.down_since.is_none() || master.server.role == Role::Replica || has_voted;
         self.push_action(Action::Save { sync: true });
@@ -638,71 +507,6 @@ impl Sentinel {
         self.advance_failover(facts, key);
     }
 
-    /// Points the other replicas at the new master, `parallel-syncs` at a time.
-    fn reconfigure_replicas(&mut self, facts: &Facts, key: Key) {
-        let master = &self.masters[&key];
-        let Some((failover, promoted)) = master.failover.as_ref().and_then(|it| Some((it, it.promoted?))) else {
-            return;
-        };
-        let (since, is_promotion_acked) = (failover.since, failover.is_promotion_acked);
-        let to = master.replicas[&promoted].server.address.clone();
-        let is_late = facts.now.since(since) > master.config.failover_timeout;
-        let is_in_progress = |reconf: Option<Reconf>| matches!(reconf, Some(Reconf::Sent { .. } | Reconf::InProgress));
-        let mut in_progress = master.replicas.values().filter(|replica| is_in_progress(replica.reconf)).count() as i64;
-        let limit = if is_late { i64::MAX } else { master.config.parallel_syncs };
-        let others: Vec<Key> = master.replicas.keys().copied().filter(|replica| *replica != promoted).collect();
-        for replica in others {
-            let instance = InstanceId::Replica(key, replica);
-            let it = &self.masters[&key].replicas[&replica];
-            let (is_up, reconf) = (self.is_up(&it.server), it.reconf);
-            let reconf = match reconf {
-                Some(Reconf::Sent { at }) if facts.now.since(at) > self.times.replica_reconf_timeout => {
-                    self.emit(Level::Notice, "-slave-reconf-sent-timeout", instance, "");
-                    in_progress -= 1;
-                    Reconf::Done
-                }
-                None if in_progress < limit && is_up && self.send_replicaof(instance, Some(&to)) => {
-                    let name = if is_late { "+slave-reconf-sent-be" } else { "+slave-reconf-sent" };
-                    self.emit(Level::Notice, name, instance, "");
-                    in_progress += 1;
-                    Reconf::Sent { at: facts.now }
-                }
-                _ => continue,
-            };
-            let master = self.masters.get_mut(&key).expect("master exists");
-            master.replicas.get_mut(&replica).expect("replica exists").reconf = Some(reconf);
-        }
-        if !is_promotion_acked {
-            self.resend_promotion(facts, key, promoted, since);
-        }
-        self.finish_failover_if_done(facts, key, promoted, is_late);
-    }
-
-    fn finish_failover_if_done(&mut self, facts: &Facts, key: Key, promoted: Key, is_late: bool) {
-        let master = &self.masters[&key];
-        let is_pending = |(key, replica): (&Key, &Replica)| {
-            *key != promoted && replica.reconf != Some(Reconf::Done) && replica.server.down_since.is_none()
-        };
-        // If the new master is down too, end this failover now: the new master can itself be failed over only once it
-        // is monitored as the master. After a slow promotion, it is flagged as down until its next PONG.
-        let is_settled = master.failover.as_ref().is_some_and(|failover| facts.now.since(failover.since) > REPLY_MS);
-        let is_down = is_settled && master.replicas[&promoted].server.down_since.is_some();
-        // Wait until the new master has acknowledged REPLICAOF NO ONE and rewritten its configuration, because ending
-        // the failover closes the connection to it.
-        let is_unacked = master.failover.as_ref().is_some_and(|failover| !failover.is_promotion_acked)
-            && !self.fails_at(FailPoint::EndsBeforePromotionAck);
-        if !is_late && !is_down && (is_unacked || master.replicas.iter().any(is_pending)) {
-            return;
-        }
-        let to = master.replicas[&promoted].server.address.clone();
-        if is_late {
-            self.emit(Level::Warning, "+failover-end-for-timeout", InstanceId::Master(key), "");
-        }
-        self.emit(Level::Warning, "+failover-end", InstanceId::Master(key), "");
-        self.emit_switch_master(key, &to);
-        self.switch_master(facts, key, to);
-    }
-
     /// Aborts the failover, emits the event `name` and delays the next attempt. `leader` is the sentinel that won the
     /// election instead, if any.
     fn abort_failover(&mut self, facts: &Facts, key: Key, name: &'static str, leader: Option<String>) {
@@ -724,14 +528,4 @@ impl Sentinel {
         master.failover = None;
         master.replicas.values_mut().for_each(|replica| replica.reconf = None);
     }
-}
-
-fn has_lost_link(replica: &Server) -> bool {
-    replica.info.role == Some(Role::Replica) && !replica.info.is_link_up
-}
-
-/// Returns how long the master may pause writes while the replica catches up. The pause is short enough that other
-/// sentinels do not flag the master as down.
-fn handover_ms(master: &Master) -> i64 {
-    (master.config.down_after / 2).clamp(1, PAUSE_MAX_MS)
 }

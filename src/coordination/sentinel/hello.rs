@@ -66,7 +66,7 @@ impl Sentinel {
         let local = local.filter(|_| self.may_send(instance, "publish"));
         let (Some(local), Some(master)) = (local, self.masters.get(&instance.master())) else { return };
         // Send no hello to a master that SENTINEL FAILOVER has paused: PUBLISH would block and delay later commands.
-        let is_pausing = |it: &Failover| it.is_forced && it.promoted.is_some() && !it.is_promoted();
+        let is_pausing = |it: &Failover| it.is_forced() && it.promoted.is_some() && !it.is_promoted();
         if matches!(instance, InstanceId::Master(_)) && master.failover.as_ref().is_some_and(is_pausing) {
             return;
         }

@@ -30,7 +30,7 @@ impl Sentinel {
         let is_eligible =
             |it: &Replica| self.is_successor(master, &it.server) && self.ineligible_reason(facts, master, it).is_none();
         master.server.info.is_link_up
-            && master.failover.as_ref().is_none_or(|failover| !failover.is_forced)
+            && master.failover.as_ref().is_none_or(|failover| !failover.is_forced())
             && facts.now.since(master.server.followed_since) > ANNOUNCEMENT_MS
             && master.replicas.values().any(is_eligible)
     }

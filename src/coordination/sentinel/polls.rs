@@ -5,7 +5,7 @@
 use redstart_base::millis::Millis;
 
 use super::core::{Facts, Sentinel};
-use super::failover::State;
+use super::failover::{Failover, State};
 use super::instance::{InstanceId, Role};
 use super::instance_link::PendingRequest;
 
@@ -66,9 +66,7 @@ impl Sentinel {
         match instance {
             _ if self.awaits_release(facts, instance) || is_electing => URGENT_MS,
             InstanceId::Master(_) if master.needs_election_since.is_some() => 2 * URGENT_MS,
-            InstanceId::Master(_) if is_awaited && failover.is_some_and(|failover| failover.is_handed_over) => {
-                URGENT_MS
-            }
+            InstanceId::Master(_) if is_awaited && failover.is_some_and(Failover::is_handed_over) => URGENT_MS,
             // A current INFO is needed to decide whether to confirm this master in a new epoch.
             InstanceId::Master(_) if self.election_deadline(master).is_some_and(is_new) => URGENT_MS,
             InstanceId::Replica(_, key)

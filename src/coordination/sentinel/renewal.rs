@@ -18,6 +18,7 @@ use redstart_base::resp::reader::Element;
 
 use super::core::{Address, Facts, Level, Sentinel};
 use super::fail_point::FailPoint;
+use super::failover::Failover;
 use super::instance::{InstanceId, Key, Master, Peer, Replica, Role};
 use super::instance_link::PendingRequest;
 use super::lease;
@@ -240,7 +241,7 @@ impl Sentinel {
                 grants.is_valid || grants.is_held || is_old || Sentinel::all_follow(master)
             }
         };
-        let is_replaced = master.failover.as_ref().is_some_and(|it| !it.is_forced && !it.is_promoted());
+        let is_replaced = master.failover.as_ref().is_some_and(|it| !it.is_forced() && !it.is_promoted());
         let is_down = master.server.down_since.is_some() && endpoint(&master.server.address) == to;
         let has_open_vote = master.vote.epoch > master.config_epoch && !self.fails_at(FailPoint::GrantsAfterVote);
         let is_withheld = has_open_vote && grants.withheld.is_some_and(|(from, until)| from == to && facts.now < until);
@@ -355,7 +356,7 @@ impl Sentinel {
         if !master.config.lease {
             return;
         }
-        let command = match master.failover.as_ref().is_some_and(|failover| failover.is_forced) {
+        let command = match master.failover.as_ref().is_some_and(Failover::is_forced) {
             true if self.server(instance).is_some_and(|server| server.role == Role::Master) => LeaseCommand::Off,
             false if self.fails_at(FailPoint::UnannouncedPromotion) => return,
             false if matches!(master.grants.reported, Reported::On | Reported::Nothing) => {

@@ -123,7 +123,7 @@ impl Sentinel {
     fn on_replica_reports_master(&mut self, facts: &Facts, key: Key, replica: Key) {
         let master = &self.masters[&key];
         if let Some(failover) = &master.failover {
-            let has_won = failover.ballot.is_none_or(|ballot| ballot.is_won_by(&master.replicas[&replica].server));
+            let has_won = failover.ballot().is_none_or(|ballot| ballot.is_won_by(&master.replicas[&replica].server));
             if failover.promoted == Some(replica) && has_won {
                 self.on_promoted(facts, key, replica);
             }

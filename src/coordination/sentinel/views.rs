@@ -8,6 +8,7 @@ use redstart_base::millis::Millis;
 
 use super::core::{Facts, Sentinel};
 use super::fail_point::FailPoint;
+use super::failover::Failover;
 use super::instance::{Master, Peer, Reconf, Replica, Role, Server};
 use super::instance_link::InstanceLink;
 
@@ -177,7 +178,7 @@ impl Sentinel {
                 add(true, "master");
                 add(is_disconnected, "disconnected");
                 add(failover.is_some(), "failover_in_progress");
-                add(failover.is_some_and(|failover| failover.is_forced), "force_failover");
+                add(failover.is_some_and(Failover::is_forced), "force_failover");
                 add(master.server.is_script_killed, "script_kill_sent");
             }
             Instance::Replica(replica) => {
