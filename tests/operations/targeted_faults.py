@@ -164,6 +164,24 @@ class TargetedEpisode(Episode):
             with self._injector.active(Fault(Kind.STOP, [master])):
                 self._await_successor(replicas)
 
+    def disturb_handover(self, master: Node, replicas: Sequence[Node]) -> None:
+        """A server is silent during a planned failover, but for less than the failure timeout."""
+        seconds = self._rng.uniform(0.25, 0.6) * self._settings.promise.timeout
+        with self._injector.active(Fault(Kind.DELAY, [master], replicas, 0.2)):
+            if self._rng.random() < 0.5:
+                self._ledger.burst()
+                with self._injector.active(Fault(Kind.PAUSE, [master])):
+                    self._administer("FAILOVER", replicas[0])
+                    time.sleep(seconds)
+            else:
+                self._administer("FAILOVER", replicas[0])
+                simulator.await_event([master.machine], ["is synced, failing over"], 0, 2)
+                with ExitStack() as paused:
+                    for replica in replicas:
+                        paused.enter_context(self._injector.active(Fault(Kind.PAUSE, [replica])))
+                    time.sleep(seconds)
+            time.sleep(2)
+
     def fail_over_and_back(self, master: Node, replicas: Sequence[Node]) -> None:
         """The replicas lag during two planned failovers. A process that is promoted again may have outdated state."""
         with self._injector.active(Fault(Kind.DELAY, [master], replicas, 0.1)):
@@ -191,6 +209,7 @@ def trials_for(promise: Promise, *, has_replicas: bool, turn: int) -> list[Trial
         others = [episode.restart_cut_off_master, episode.cut_off_master, episode.crash_beside_disturbed_replicas]
     else:
         own = [episode.stall_master if promise.is_cluster and turn % 3 < 2 else episode.fail_over_and_back]
+        own += [episode.disturb_handover] * (not promise.is_cluster)
         others = [episode.stop_beside_lagging_replicas, episode.restart_cut_off_master, episode.cut_off_master]
         others += [episode.stop_beside_lagging_replicas, episode.crash_beside_disturbed_replicas, *of_files]
     return [*own, others[turn % len(others)]]

@@ -23,8 +23,7 @@ pub enum FailoverAction {
     /// stop as well.
     PauseWrites,
     ResumeWrites,
-    /// Become a replica of this address. `MasterLink::failover` is set, so that PSYNC asks the other server to become
-    /// the master.
+    /// Become a replica of this address. The caller then calls `MasterLink::request_takeover`.
     ReplicateFrom(Address),
     /// Become the master again, as with REPLICAOF NO ONE, because the target replica did not take over.
     StayMaster,

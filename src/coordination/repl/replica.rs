@@ -272,8 +272,8 @@ pub struct Progress {
 pub struct MasterLink {
     address: Address,
     pub settings: Settings,
-    /// Set during FAILOVER, so that PSYNC asks the other server to become the master.
-    pub failover: bool,
+    /// Set during FAILOVER, until the other server has accepted or refused the master role.
+    takeover: Option<Takeover>,
     /// The replication offset that this replica has fsynced to its AOF, if the AOF is enabled. It is sent with each
     /// ACK.
     pub on_disk: Option<u64>,
@@ -312,6 +312,17 @@ pub struct MasterLink {
     actions: VecDeque<Action>,
 }
 
+/// The progress of the request by which a former master makes its replica the master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Takeover {
+    Unsent,
+    FirstRequest,
+    /// The reply to an earlier request was lost, so the other server may have taken over.
+    RepeatedRequest,
+    /// The other server is a master already. If it grants a partial resync, it has this server's data.
+    Verification,
+}
+
 /// When to reconnect to the master after a failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Retry {
@@ -326,7 +337,7 @@ impl MasterLink {
         let mut link = MasterLink {
             address,
             settings,
-            failover: false,
+            takeover: None,
             on_disk: None,
             skipped_at: None,
             withholds_offset: false,

@@ -95,7 +95,7 @@ impl Master {
     /// server is the master already, and must not be promoted again if it has lost that role since.
     pub(super) fn promotion_command(&self) -> Option<Vec<String>> {
         let failover = self.failover.as_ref()?;
-        if failover.is_handed_over() && self.is_ack_group() {
+        if failover.has_tried_handover() && self.is_ack_group() {
             return Some(vec!["PING".into()]);
         }
         let ballot = failover.ballot()?;
@@ -141,6 +141,7 @@ impl Sentinel {
         let mut voters = Vec::new();
         for (instance, server) in master.servers(key) {
             let Some(report) = master.report_of(server).filter(|it| takes_part(instance, server, it)) else { continue };
+            debug_assert!(!master.has_foreign_data(server), "a server of another group is not counted");
             let is_master = instance == InstanceId::Master(key);
             // A server with a full disk sends reports, but answers PING with an error, so no replica could follow it.
             let fails_pings = self.unresponsive_ms(facts, instance) > master.config.down_after;

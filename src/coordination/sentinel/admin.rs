@@ -80,8 +80,11 @@ impl Sentinel {
             let from = master.server.address.clone();
             let promoted = Some(master.current_address().clone()).filter(|address| *address != from);
             let to = promoted.or_else(|| self.upstream_address(master));
+            let removed: Vec<_> = master.replicas.values().map(|replica| replica.server.address.clone()).collect();
             self.reset_master(facts, *key);
-            self.masters.get_mut(key).expect("master exists").group_id = None;
+            let master = self.masters.get_mut(key).expect("master exists");
+            master.group_id = None;
+            master.removed_by_reset.extend(removed);
             self.emit(Level::Warning, "+reset-master", InstanceId::Master(*key), "");
             if let Some(to) = to {
                 self.emit_switch_master(*key, &to);

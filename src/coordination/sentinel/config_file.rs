@@ -221,6 +221,7 @@ impl Sentinel {
         if let Some(password) = &settings.peer_password {
             lines.add("sentinel-pass", &[password]);
         }
+        debug_assert!(lines.0.iter().all(|line| quote::split_args(line).is_some()), "each line can be read again");
         lines.0
     }
 

@@ -68,6 +68,8 @@ pub enum LinkEvent {
     /// The connection attempt failed or the connection was lost, for the given reason. No [`Action::Disconnect`] is
     /// needed for it.
     Down(String),
+    /// Like `Down`, but the host has answered that no process listens on the port.
+    Refused(String),
     /// Like `Down`, but caused by TLS, for example by a rejected certificate.
     TlsFailed(String),
 }
@@ -253,6 +255,9 @@ impl Sentinel {
             }
             self.renew(facts, key);
             self.check_health(facts, key);
+        }
+        if cfg!(debug_assertions) {
+            self.check_invariants();
         }
     }
 

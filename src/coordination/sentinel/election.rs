@@ -101,8 +101,10 @@ impl Sentinel {
         if run_id == "*" || !self.may_vote() {
             return IsMasterDownReply { is_down, ..no_vote };
         }
+        let voted_in = master.vote.epoch;
         self.vote(facts, key, epoch.max(0) as u64, run_id);
         let vote = &self.masters[&key].vote;
+        debug_assert!(vote.epoch == voted_in || self.has_queued_save(), "a new vote is saved before the reply");
         IsMasterDownReply { is_down, leader: vote.leader.clone().unwrap_or(no_vote.leader), leader_epoch: vote.epoch }
     }
 
@@ -113,6 +115,7 @@ impl Sentinel {
         if has_voted || self.current_epoch > epoch {
             return;
         }
+        debug_assert!(self.current_epoch == epoch, "a sentinel votes only in the newest epoch");
         let master = self.masters.get_mut(&key).expect("master exists");
         (master.vote.leader, master.vote.epoch) = (Some(candidate.to_string()), epoch);
         if candidate != self.id {

@@ -22,6 +22,8 @@ pub enum FailPoint {
     OldMasterEligibleAtOnce,
     /// A failover ends before the new master has acknowledged REPLICAOF NO ONE.
     EndsBeforePromotionAck,
+    /// SENTINEL FAILOVER promotes the replica if the master has not handed over within a second.
+    PromotesBesideSilentMaster,
     /// If all servers replicate from each other, the master does not get its role back.
     NeverRestoresMaster,
     /// If all servers replicate from each other, the master gets its role back even if it lacks data.

@@ -2,9 +2,7 @@
 //!
 //! Each state has one function, which advances to the next state when its condition is met.
 //!
-//! SENTINEL FAILOVER needs no election, as in Redis. It loses no writes if the master is healthy: the master is asked
-//! to hand over its role (FAILOVER TO), which pauses writes until the replica has caught up. If the replica lags for
-//! too long, the failover is aborted. If the master cannot hand over, the replica is promoted as after a failure.
+//! SENTINEL FAILOVER needs no votes, as in Redis. It replaces a running master only through a [`Handover`].
 //!
 //! Invariants: a new master is announced to clients only after its promotion, and at most one is announced per epoch.
 //!
@@ -17,29 +15,30 @@ use super::ack_group::{Ballot, Step};
 use super::core::{Action, Facts, Level, Refusal, Sentinel};
 use super::election::Outcome;
 use super::fail_point::FailPoint;
-use super::handover::{Handover, REPLICAS_LAG};
+use super::handover::Handover;
 use super::instance::{FailoverBackoff, InstanceId, Key, Master, Replica, Role, Server};
 use super::instance_link::InstanceLink;
 
 /// Before starting a leader election, a sentinel waits this long multiplied by its rank (its position in id order). The
 /// delay is longer than the spread of the times at which the sentinels reach ODOWN.
 pub(super) const RANK_MS: i64 = 250;
-/// When SENTINEL FAILOVER replaces a healthy master, it waits this long for a replica to connect to that master.
+/// When SENTINEL FAILOVER replaces a running master, it waits this long for a replica to connect to that master.
 const LINK_MS: i64 = 10_000;
-/// Replica selection waits this long for a current INFO from each server. The longer `HEALTHY_CHOICE_MS` applies while
-/// the master still accepts writes.
+/// Replica selection waits this long for a current INFO from each replica. The longer `RUNNING_CHOICE_MS` applies while
+/// the master still runs.
 const CHOICE_MS: i64 = 500;
-const HEALTHY_CHOICE_MS: i64 = 2_000;
-/// If SENTINEL FAILOVER cannot use FAILOVER TO, the sentinel pauses the master itself. The replica then has this long
-/// to receive the last writes.
-const CATCH_UP_MS: i64 = 200;
+const RUNNING_CHOICE_MS: i64 = 2_000;
 /// REPLICAOF NO ONE is resent this long after its reply if the replica has not become a master.
 const REPEAT_MS: i64 = 2_000;
+const REPLICAS_LAG: &str = "the master is healthy and no suitable replica is connected to it and has caught up, so writes \
+                            would be lost. Try again, repair the replication link, or stop the master.";
+const MASTER_IS_SILENT: &str = "the master does not answer INFO, but is not down. Try again, or stop the master.";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
     WaitStart,
     SelectReplica,
-    /// FAILOVER TO was sent to the master, which has not replied yet.
+    /// A running master hands over its role. This state replaces the next two.
     HandOver,
     SendReplicaofNoOne,
     WaitPromotion,
@@ -52,8 +51,8 @@ impl State {
         match self {
             State::WaitStart => "wait_start",
             State::SelectReplica => "select_slave",
-            State::HandOver | State::SendReplicaofNoOne => "send_slaveof_noone",
-            State::WaitPromotion => "wait_promotion",
+            State::SendReplicaofNoOne => "send_slaveof_noone",
+            State::HandOver | State::WaitPromotion => "wait_promotion",
             State::ReconfReplicas => "reconf_slaves",
         }
     }
@@ -75,6 +74,7 @@ enum Cause {
 pub(super) enum Protocol {
     /// The sentinel sends REPLICAOF NO ONE, and does not involve the master.
     Direct,
+    /// The current attempt of a running master to hand over, or the last one.
     Handover(Handover),
     /// The servers hold an election (`min-replicas-to-ack`). It has a ballot once they have been asked for a fence.
     Election(Option<Ballot>),
@@ -117,8 +117,17 @@ impl Failover {
         }
     }
 
-    pub(super) fn is_handed_over(&self) -> bool {
-        matches!(self.protocol, Protocol::Handover(Handover::Accepted { .. }))
+    /// Returns the handover that is in progress.
+    pub(super) fn handover(&self) -> Option<&Handover> {
+        match &self.protocol {
+            Protocol::Handover(handover) if self.state == State::HandOver => Some(handover),
+            _ => None,
+        }
+    }
+
+    /// Returns true if a running master has been asked to hand over.
+    pub(super) fn has_tried_handover(&self) -> bool {
+        matches!(self.protocol, Protocol::Handover(_))
     }
 
     pub(super) fn enter(&mut self, state: State, now: Millis) {
@@ -216,6 +225,7 @@ impl Sentinel {
         master.peers.values_mut().for_each(|peer| peer.asked_at = None);
         self.emit(Level::Warning, "+try-failover", InstanceId::Master(key), "");
         if is_forced {
+            self.unblock_master_link(key);
             // The hello message carries the new epoch, which makes the other sentinels poll INFO more often.
             self.broadcast_hello(facts, key);
             self.poll(facts, InstanceId::Master(key));
@@ -245,8 +255,11 @@ impl Sentinel {
             (State::SelectReplica, _) if self.needs_election(facts, &self.masters[&key], failover) => {
                 self.elect_candidate(facts, key, failover);
             }
+            (State::SelectReplica, _) if self.replaces_running_master(&self.masters[&key], failover) => {
+                self.select_target(facts, key, failover);
+            }
             (State::SelectReplica, _) => self.select_candidate(facts, key, failover),
-            (State::HandOver, _) => self.wait_for_handover_reply(facts, key, failover),
+            (State::HandOver, _) => self.check_handover(facts, key, failover),
             (State::SendReplicaofNoOne, Some(replica)) => self.promote(facts, key, failover, replica),
             (State::WaitPromotion, Some(replica)) => self.wait_for_promotion(facts, key, failover, replica),
             (State::ReconfReplicas, Some(replica)) => self.reconfigure_replicas(facts, key, failover, replica),
@@ -306,17 +319,23 @@ impl Sentinel {
         self.advance_failover(facts, key);
     }
 
-    /// Returns true if the failover must hold an election among the servers. A healthy master hands over instead.
+    fn replaces_running_master(&self, master: &Master, failover: &Failover) -> bool {
+        failover.is_forced() && !self.has_failed(&master.server, failover)
+    }
+
+    /// Returns true if the failover must hold an election among the servers. A master that answers hands over instead.
     fn needs_election(&self, facts: &Facts, master: &Master, failover: &Failover) -> bool {
-        let has_begun = matches!(failover.protocol, Protocol::Election(_));
-        has_begun || master.is_ack_group() && !self.replaces_healthy_master(facts, master)
+        let is_silent =
+            master.server.info_at < Some(failover.started) && facts.now.since(failover.since) > RUNNING_CHOICE_MS;
+        let hands_over = self.replaces_running_master(master, failover) && master.server.role == Role::Master;
+        matches!(failover.protocol, Protocol::Election(_)) || master.is_ack_group() && (is_silent || !hands_over)
     }
 
     fn elect_candidate(&mut self, facts: &Facts, key: Key, failover: &Failover) {
         self.set_ballot(key, failover.ballot());
         let why = match self.advance_election(facts, key, failover) {
             Step::Waiting => return,
-            Step::Promote(replica) => return self.on_selected(facts, key, replica),
+            Step::Promote(replica) => return self.promote_selected(facts, key, replica),
             Step::MasterElected => return self.reinstate_master(facts, key),
             Step::Impossible(why) => why,
         };
@@ -331,7 +350,7 @@ impl Sentinel {
         {
             let text = format!("SENTINEL FAILOVER of '{name}' ends the guarantee of min-replicas-to-ack: {why}.");
             self.log(Level::Warning, text);
-            return self.on_selected(facts, key, replica);
+            return self.promote_selected(facts, key, replica);
         }
         let text = format!(
             "No failover of '{name}', because it could lose acknowledged writes (min-replicas-to-ack): {why}. {}",
@@ -341,51 +360,91 @@ impl Sentinel {
         self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
     }
 
+    /// Returns true if a replica that can answer has not sent its INFO since the failover began.
+    fn awaits_replica_info(&self, master: &Master, failover: &Failover) -> bool {
+        let is_awaited = |it: &Server| it.down_since.is_none() && self.is_up(it) && it.info_at < Some(failover.started);
+        master.replicas.values().any(|replica| is_awaited(&replica.server))
+    }
+
+    /// Selects the replica that replaces a failed master.
     fn select_candidate(&mut self, facts: &Facts, key: Key, failover: &Failover) {
+        let master = &self.masters[&key];
+        if facts.now.since(failover.since) < CHOICE_MS && self.awaits_replica_info(master, failover) {
+            return;
+        }
+        let Some(replica) = self.select_replica(facts, master) else {
+            return self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
+        };
+        self.update_failover(key, |failover| failover.protocol = Protocol::Direct);
+        self.promote_selected(facts, key, replica);
+    }
+
+    /// Selects the replica that replaces a running master, and begins the handover.
+    fn select_target(&mut self, facts: &Facts, key: Key, failover: &Failover) {
         let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
-        let is_healthy = self.replaces_healthy_master(facts, master);
         let is_current = |server: &Server| server.info_at >= Some(failover.started);
-        let is_awaited = |server: &Server| server.down_since.is_none() && self.is_up(server) && !is_current(server);
-        let awaits_replica = master.replicas.values().any(|replica| is_awaited(&replica.server));
-        let limit = if is_healthy && is_current(&master.server) { HEALTHY_CHOICE_MS } else { CHOICE_MS };
-        if waited < limit && (awaits_replica || is_healthy && is_awaited(&master.server)) {
+        // A master that is silent or is shutting down may soon count as failed, and is then replaced at once.
+        let may_fail = waited <= master.config.failover_timeout;
+        if !is_current(&master.server) {
+            if !may_fail {
+                self.abort_to_keep_writes(key, MASTER_IS_SILENT);
+            }
             return;
         }
         let has_members = master.has_members();
         let is_in_group = |server: &Server| master.report_of(server).is_some_and(|it| it.offset.is_some());
         let accepts = |server: &Server| {
-            (!is_healthy || is_current(server))
-                && !self.would_lose_writes(facts, master, server)
-                && (!has_members || is_in_group(server) && server.info.is_link_up)
+            is_current(server)
+                && self.may_succeed_running_master(master, server)
+                && (!has_members || is_in_group(server))
         };
-        let replica = match self.select_among(facts, master, accepts) {
-            Some(replica) => replica,
-            None if is_healthy && waited < LINK_MS => return,
-            None if is_healthy => return self.abort_to_keep_writes(key, REPLICAS_LAG),
-            None => return self.abort_failover(facts, key, "-failover-abort-no-good-slave", None),
+        let target = self.select_among(facts, master, accepts);
+        let is_late = match &failover.protocol {
+            Protocol::Handover(earlier) => facts.now >= earlier.deadline,
+            _ => waited >= LINK_MS && target.is_none(),
         };
-        self.on_selected(facts, key, replica);
+        match target {
+            _ if is_late && may_fail && master.server.info.is_stopping => {}
+            _ if is_late => self.abort_to_keep_writes(key, REPLICAS_LAG),
+            _ if waited < RUNNING_CHOICE_MS
+                && self.awaits_replica_info(master, failover)
+                && !failover.has_tried_handover() => {}
+            None => {}
+            Some(target) if master.server.role == Role::Replica => {
+                self.update_failover(key, |failover| failover.protocol = Protocol::Direct);
+                self.promote_selected(facts, key, target);
+            }
+            Some(target) => {
+                self.on_selected(key, target);
+                self.begin_handover(facts, key, failover, target);
+            }
+        }
     }
 
-    fn on_selected(&mut self, facts: &Facts, key: Key, replica: Key) {
+    fn on_selected(&mut self, key: Key, replica: Key) {
         let instance = InstanceId::Replica(key, replica);
         self.emit(Level::Warning, "+selected-slave", instance, "");
         self.update_failover(key, |failover| failover.promoted = Some(replica));
         self.emit(Level::Notice, "+failover-state-send-slaveof-noone", instance, "");
         self.announce_promotion(instance);
-        let state =
-            if self.request_handover(facts, key, replica) { State::HandOver } else { State::SendReplicaofNoOne };
-        if state == State::SendReplicaofNoOne && self.elect_instead_of_handover(facts, key) {
-            return;
-        }
-        self.enter_failover_state(facts, key, state);
+    }
+
+    fn promote_selected(&mut self, facts: &Facts, key: Key, replica: Key) {
+        let master = &self.masters[&key];
+        let is_planned =
+            |it: &Failover| matches!(it.protocol, Protocol::Direct) && self.replaces_running_master(master, it);
+        debug_assert!(master.server.role == Role::Replica || !master.failover().is_some_and(is_planned));
+        self.on_selected(key, replica);
+        self.enter_failover_state(facts, key, State::SendReplicaofNoOne);
         self.advance_failover(facts, key);
     }
 
     fn promote(&mut self, facts: &Facts, key: Key, failover: &Failover, replica: Key) {
         let master = &self.masters[&key];
         let instance = InstanceId::Replica(key, replica);
-        if !self.may_promote(facts, master, failover) {
+        // Until its lease expires, a master that only seems to be down may acknowledge writes.
+        let is_lease_over = self.is_lease_over(master, failover.epoch, facts.now.since(failover.since));
+        if !failover.is_forced() && !is_lease_over && !self.fails_at(FailPoint::PromotesDuringLease) {
             return;
         }
         if self.is_up(&master.replicas[&replica].server) && self.send_replicaof(instance, None) {
@@ -393,19 +452,6 @@ impl Sentinel {
             return self.enter_failover_state(facts, key, State::WaitPromotion);
         }
         self.check_promotion_timeout(facts, key, replica, failover.since);
-    }
-
-    /// Returns true once the replica can be promoted without losing writes that the old master is still acknowledging.
-    /// For SENTINEL FAILOVER, that is after the pause in which the replica catches up. Otherwise it is after the
-    /// master's write lease has expired.
-    fn may_promote(&self, facts: &Facts, master: &Master, failover: &Failover) -> bool {
-        let waited = facts.now.since(failover.since);
-        match failover.is_forced() {
-            true => master.server.down_since.is_some() || waited >= CATCH_UP_MS,
-            false => {
-                self.is_lease_over(master, failover.epoch, waited) || self.fails_at(FailPoint::PromotesDuringLease)
-            }
-        }
     }
 
     /// Aborts the failover if the selected replica is down or `failover-timeout` has elapsed. The next attempt can
@@ -426,14 +472,7 @@ impl Sentinel {
         if failover.ballot().is_some_and(|ballot| ballot.is_lost_by(&master.replicas[&replica].server)) {
             return self.abort_failover(facts, key, "-failover-abort-slave-timeout", None);
         }
-        match &failover.protocol {
-            Protocol::Handover(Handover::Accepted { replid }) => {
-                if self.end_failed_handover(facts, key, failover, replid) {
-                    return;
-                }
-            }
-            _ => self.resend_promotion(facts, key, replica, failover.since),
-        }
+        self.resend_promotion(facts, key, replica, failover.since);
         self.check_promotion_timeout(facts, key, replica, failover.since);
     }
 
@@ -478,11 +517,13 @@ impl Sentinel {
     /// command has been acknowledged.
     pub(super) fn on_promoted(&mut self, facts: &Facts, key: Key, replica: Key) {
         let master = self.masters.get_mut(&key).expect("master exists");
-        let Some(failover) = master.failover.as_mut().filter(|it| it.state == State::WaitPromotion) else { return };
+        let is_awaited = |state| matches!(state, State::HandOver | State::WaitPromotion);
+        let Some(failover) = master.failover.as_mut().filter(|it| is_awaited(it.state)) else { return };
+        debug_assert!(master.replicas[&replica].server.role == Role::Master, "only a master is announced");
+        let has_promoted_itself = failover.handover().is_some_and(|it| !it.has_sent_promotion());
         master.config_epoch = failover.epoch;
         failover.enter(State::ReconfReplicas, facts.now);
-        let (is_handed_over, started) = (failover.is_handed_over(), failover.started);
-        let has_voted = failover.ballot().is_some() && master.server.info_at >= Some(started);
+        let has_voted = failover.ballot().is_some() && master.server.info_at >= Some(failover.started);
         let (old, new) = (master.server.address.clone(), master.replicas[&replica].server.address.clone());
         let is_old_reachable = master.server.down_since.is_none() || master.server.role == Role::Replica || has_voted;
         self.push_action(Action::Save { sync: true });
@@ -499,7 +540,7 @@ impl Sentinel {
             self.send_replicaof(InstanceId::Master(key), Some(&new));
         }
         self.broadcast_hello(facts, key);
-        if is_handed_over {
+        if has_promoted_itself {
             // Also make the new master rewrite its configuration and disconnect its clients, so that they reconnect to
             // write.
             self.send_replicaof(InstanceId::Replica(key, replica), None);

@@ -65,8 +65,8 @@ impl Sentinel {
         let local = self.instance_link_of(instance).and_then(|key| self.instance_links[&key].commands.as_ref()?.local);
         let local = local.filter(|_| self.may_send(instance, "publish"));
         let (Some(local), Some(master)) = (local, self.masters.get(&instance.master())) else { return };
-        // Send no hello to a master that SENTINEL FAILOVER has paused: PUBLISH would block and delay later commands.
-        let is_pausing = |it: &Failover| it.is_forced() && it.promoted.is_some() && !it.is_promoted();
+        // During SENTINEL FAILOVER the master's writes may be paused. PUBLISH would then block later commands.
+        let is_pausing = |it: &Failover| it.is_forced() && !it.is_promoted();
         if matches!(instance, InstanceId::Master(_)) && master.failover.as_ref().is_some_and(is_pausing) {
             return;
         }
@@ -278,6 +278,7 @@ impl Sentinel {
         // carries both again.
         let Some(address) = self.resolve_cached(hello.master_host, hello.master_port) else { return };
         let master = self.masters.get_mut(&key).expect("master exists");
+        debug_assert!(hello.config_epoch > known_epoch, "the higher epoch wins");
         master.config_epoch = hello.config_epoch;
         if master.server.address.is_same(&address) {
             // Adopt the master's hostname from the hello, even though the addresses match. They may match only because

@@ -25,6 +25,8 @@ pub struct Info {
     pub is_syncing: bool,
     pub priority: i64,
     pub offset: u64,
+    /// `master_repl_offset`. A demoted master keeps this value, whereas Redis before 4.0 resets `offset`.
+    pub stream_offset: u64,
     pub is_announced: bool,
     /// `master_replid` and `master_replid2`: the current and the previous replication id.
     pub replid: String,
@@ -38,9 +40,9 @@ pub struct Info {
     /// True if an earlier INFO showed that the server had keys, and it has neither restarted nor changed its
     /// replication id since.
     pub had_keys: bool,
-    /// The replication id in the last INFO that showed a connected replica, even if the server has restarted since.
-    pub synced_replid: Option<String>,
     pub is_loading: bool,
+    /// True while a shutdown waits for the replicas.
+    pub is_stopping: bool,
     /// True if the replica has skipped a command from its master because it could not execute it.
     pub has_skipped: bool,
     /// True if a sentinel has offered this master a write lease, or if its lease file says that it needed one before a
@@ -70,6 +72,7 @@ impl Default for Info {
             is_syncing: false,
             priority: 100,
             offset: 0,
+            stream_offset: 0,
             is_announced: true,
             replid: String::new(),
             replid2: String::new(),
@@ -77,8 +80,8 @@ impl Default for Info {
             is_cluster_node: false,
             keys: 0,
             had_keys: false,
-            synced_replid: None,
             is_loading: false,
+            is_stopping: false,
             has_skipped: false,
             uses_lease: false,
             ack_report: None,
@@ -113,7 +116,8 @@ impl Info {
                 b"master_sync_in_progress" => info.is_syncing = value == b"1",
                 b"slave_priority" => info.priority = number(),
                 b"slave_repl_offset" => info.offset = number().max(0) as u64,
-                b"master_repl_offset" if info.role == Some(Role::Master) => info.offset = number().max(0) as u64,
+                b"master_repl_offset" => info.stream_offset = number().max(0) as u64,
+                b"shutdown_in_milliseconds" => info.is_stopping = true,
                 b"replica_announced" => info.is_announced = number() != 0,
                 b"master_replid" => info.replid = string(),
                 b"master_replid2" => info.replid2 = string(),
@@ -133,6 +137,9 @@ impl Info {
                 _ if name.starts_with(b"db") => info.keys = info.keys.saturating_add(keys(value).unwrap_or(0)),
                 _ => info.replicas.extend(replica(name, value)),
             }
+        }
+        if info.role == Some(Role::Master) {
+            info.offset = info.stream_offset;
         }
         info.master = (!host.is_empty()).then_some((host, port));
         info

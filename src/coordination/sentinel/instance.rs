@@ -177,6 +177,8 @@ pub struct Master {
     pub(super) health: Health,
     pub(super) grants: Grants,
     pub(super) replicas: BTreeMap<Key, Replica>,
+    /// The replicas that SENTINEL RESET has removed, until the master's next INFO.
+    pub(super) removed_by_reset: Vec<Address>,
     pub(super) peers: BTreeMap<Key, Peer>,
 }
 

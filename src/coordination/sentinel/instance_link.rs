@@ -41,7 +41,7 @@ pub(super) enum PendingRequest {
         ip: IpAddr,
         port: u16,
     },
-    /// FAILOVER TO, sent to the master during the failover with the given epoch.
+    /// A command of a handover, sent to the master during the failover with the given epoch.
     HandOver {
         epoch: u64,
     },
@@ -91,6 +91,8 @@ pub(super) struct InstanceLink {
     pub tried_at: Option<Millis>,
     /// True if the command connection has failed, or an attempt has timed out, and none has succeeded since.
     pub is_unreachable: bool,
+    /// When the host last refused a connection, unless one has succeeded since.
+    pub refused_at: Option<Millis>,
     /// When the oldest PING without a valid reply was sent. Before the first connection, the time at which the link was
     /// created.
     pub ping_since: Option<Millis>,
@@ -133,8 +135,13 @@ impl InstanceLink {
         conn.local.map(|_| conn.since)
     }
 
+    /// Returns true if a request for which `is_meant` returns true is unanswered.
+    pub fn awaits(&self, is_meant: impl Fn(PendingRequest) -> bool) -> bool {
+        self.pending_requests.iter().any(|(_, request, _)| is_meant(*request))
+    }
+
     pub fn awaits_promotion(&self) -> bool {
-        self.pending_requests.iter().any(|(_, request, _)| matches!(request, PendingRequest::Promote { .. }))
+        self.awaits(|request| matches!(request, PendingRequest::Promote { .. }))
     }
 
     /// Returns true if the command connection, and the Pub/Sub connection where one is needed, are established.
@@ -154,6 +161,7 @@ impl Sentinel {
             pending_requests: VecDeque::new(),
             tried_at: None,
             is_unreachable: false,
+            refused_at: None,
             ping_since: Some(now),
             pinged_at: None,
             available_at: now,
@@ -269,6 +277,9 @@ impl Sentinel {
         let Some(instance) = instance_link.users.first().copied() else { return };
         let is_for_commands = instance_link.commands.as_ref().is_some_and(|conn| conn.link == link);
         let is_tls_failure = matches!(event, LinkEvent::TlsFailed(_));
+        if matches!(event, LinkEvent::Refused(_)) {
+            instance_link.refused_at = Some(facts.now);
+        }
         match event {
             LinkEvent::Up { local, .. } => {
                 let conn = if is_for_commands { &mut instance_link.commands } else { &mut instance_link.pubsub };
@@ -278,11 +289,11 @@ impl Sentinel {
                 if is_for_commands {
                     instance_link.denials = Denials::default();
                 }
-                instance_link.is_unreachable = false;
+                (instance_link.is_unreachable, instance_link.refused_at) = (false, None);
                 instance_link.pubsub_active_at = facts.now;
                 self.init_connection(facts, key, instance, link, is_for_commands);
             }
-            LinkEvent::Down(reason) | LinkEvent::TlsFailed(reason) => {
+            LinkEvent::Down(reason) | LinkEvent::Refused(reason) | LinkEvent::TlsFailed(reason) => {
                 self.links.remove(&link);
                 let name = match is_for_commands {
                     true => {
@@ -446,7 +457,7 @@ impl Sentinel {
             PendingRequest::Fence => self.on_fence_reply(instance, *first),
             PendingRequest::LeaseProbe => self.on_lease_probe_reply(instance, *first),
             PendingRequest::Promote { epoch } => self.on_promotion_reply(facts, instance, epoch, &elements),
-            PendingRequest::HandOver { epoch } => self.on_handover_reply(facts, instance, epoch, *first),
+            PendingRequest::HandOver { epoch } => self.on_handover_reply(facts, instance.master(), epoch, *first),
         }
     }
 

@@ -10,7 +10,8 @@
 use super::core::{Facts, Level, Sentinel};
 use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Master, Replica, Role, Server};
-use super::recency::seems_newer;
+use super::recency::{compare, seems_newer};
+use crate::recency::Recency;
 
 /// After a master has handed over its role with FAILOVER TO, the sentinel that ordered this announces the new master
 /// within this time, unless it has stopped.
@@ -35,7 +36,7 @@ impl Sentinel {
             && master.replicas.values().any(is_eligible)
     }
 
-    /// Returns true if the monitored master has for a while been a replica of one of its own replicas, and none of
+    /// Returns true if the monitored master has for a while been a replica of itself or of one of its replicas, and none of
     /// these servers reports the master role.
     pub(super) fn has_no_leader(&self, facts: &Facts, master: &Master) -> bool {
         let server = &master.server;
@@ -45,7 +46,8 @@ impl Sentinel {
         let is_master = |replica: &Replica| replica.server.role == Role::Master && replica.server.down_since.is_none();
         facts.now.since(server.followed_since) > self.times.publish_period * 4
             && !master.replicas.values().any(is_master)
-            && self.replicates_from_replica(master, server, host, *port)
+            && (self.matches_address(host, *port, &server.address)
+                || self.replicates_from_replica(master, server, host, *port))
     }
 
     /// Returns true if the monitored master and all its replicas report the replica role, and a replica may have newer
@@ -53,7 +55,11 @@ impl Sentinel {
     pub(super) fn is_behind_replica(&self, facts: &Facts, master: &Master) -> bool {
         let is_better = |replica: &Replica| {
             let server = &replica.server;
-            server.down_since.is_none() && server.info.priority != 0 && seems_newer(&server.info, &master.server.info)
+            // A connected replica only seems newer if the master has been promoted again since its last INFO.
+            server.down_since.is_none()
+                && !server.info.is_link_up
+                && server.info.priority != 0
+                && seems_newer(&server.info, &master.server.info)
         };
         self.has_no_leader(facts, master) && master.replicas.values().any(is_better)
     }
@@ -81,6 +87,8 @@ impl Sentinel {
                          master again.",
                 master.name
             );
+            let is_newer = |it: &Replica| compare(&it.server.info, &master.server.info) == Recency::Newer;
+            debug_assert!(!master.replicas.values().any(is_newer) || self.fails_at(FailPoint::RestoresStaleMaster));
             self.log(Level::Warning, text);
             self.announce_promotion(InstanceId::Master(key));
             self.send_replicaof(InstanceId::Master(key), None);

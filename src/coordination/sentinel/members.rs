@@ -62,6 +62,7 @@ impl Sentinel {
             health: Health::default(),
             grants: Grants::new(facts.now),
             replicas: BTreeMap::new(),
+            removed_by_reset: Vec::new(),
             peers: BTreeMap::new(),
         };
         self.masters.insert(key, master);

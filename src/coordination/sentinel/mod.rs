@@ -21,6 +21,7 @@ mod hello;
 pub(crate) mod info;
 pub(crate) mod instance;
 mod instance_link;
+mod invariants;
 mod leaderless;
 pub(crate) mod lease;
 pub mod lease_command;

@@ -1,7 +1,7 @@
 //! [`Denials`]: the ACL permissions that an instance denies this sentinel.
 //!
-//! Every denied request is logged, and SENTINEL DOCTOR names its permission. Two commands that Redis sentinels do not
-//! send are needed only during a failover, so the sentinel tests them in advance.
+//! Every denied request is logged, and SENTINEL DOCTOR names its permission. FAILOVER, which Redis sentinels do not
+//! send, is needed only during a failover, so the sentinel tests it in advance.
 //!
 //! Invariant: a test changes nothing, because a server checks permissions before it rejects the invalid argument.
 //!
@@ -15,10 +15,6 @@ use redstart_base::resp::reader::Element;
 use super::core::{Facts, Level, Sentinel};
 use super::instance::InstanceId;
 use super::instance_link::{HELLO_CHANNEL, PendingRequest};
-
-/// The commands that keep SENTINEL FAILOVER from losing writes, each with the request that tests it.
-const HANDOVER_COMMANDS: [(&str, &[&str]); 2] =
-    [("failover", &["FAILOVER", "PERMISSION-TEST"]), ("client|pause", &["CLIENT", "PAUSE", "PERMISSION-TEST"])];
 
 /// A denied test is repeated after this many INFO periods. By default, the server then adds it to the same entry of its
 /// ACL LOG.
@@ -58,12 +54,13 @@ impl Sentinel {
             if is_due("sentinel|doctor") {
                 self.probe_lease_support(instance);
             }
-        } else if self.credentials(instance).0.is_some() {
+        } else if self.credentials(instance).0.is_some() && is_due("failover") {
             // A test counts as an error in the server's statistics, so it is not sent for the default user.
-            for (_, words) in HANDOVER_COMMANDS.iter().filter(|(command, _)| is_due(command)) {
-                let request = words.iter().map(|word| word.as_bytes().to_vec()).collect();
-                self.send_request(instance, PendingRequest::Ignored, request);
-            }
+            self.send_request(
+                instance,
+                PendingRequest::Ignored,
+                vec![b"FAILOVER".to_vec(), b"PERMISSION-TEST".to_vec()],
+            );
         }
     }
 
@@ -109,11 +106,8 @@ impl Sentinel {
     fn denial_message(&self, instance: InstanceId, rules: &[&str]) -> Option<String> {
         let address = self.display_address(self.address_of(instance)?);
         let user = self.credentials(instance).0.unwrap_or_else(|| b"default".to_vec());
-        let result = match () {
-            () if rules.contains(&"+failover") => ", so SENTINEL FAILOVER can lose acknowledged writes",
-            () if rules.contains(&"+client|pause") => ", so a failed handover can lose acknowledged writes",
-            () => "",
-        };
+        let result =
+            if rules.contains(&"+failover") { ", so writes fail briefly during SENTINEL FAILOVER" } else { "" };
         let (user, plural, rules) = (user.escape_ascii(), if rules.len() == 1 { "" } else { "s" }, rules.join(" "));
         Some(format!(
             "The sentinel's user '{user}' lacks the ACL permission{plural} {rules} on {address}{result}. Add what is \

@@ -5,7 +5,7 @@
 use redstart_base::millis::Millis;
 
 use super::core::{Facts, Sentinel};
-use super::failover::{Failover, State};
+use super::failover::State;
 use super::instance::{InstanceId, Role};
 use super::instance_link::PendingRequest;
 
@@ -43,6 +43,14 @@ impl Sentinel {
         }
     }
 
+    /// Requests a server's INFO now, or at the next poll if a request is unanswered.
+    pub(super) fn request_info(&mut self, facts: &Facts, instance: InstanceId) {
+        if let Some(server) = self.server_mut(instance) {
+            server.info_sent_at = None;
+            self.poll(facts, instance);
+        }
+    }
+
     fn hello_sent_at(&self, instance: InstanceId) -> Option<Millis> {
         match instance {
             InstanceId::Peer(master, peer) => self.masters.get(&master)?.peers.get(&peer)?.hello_sent_at,
@@ -56,17 +64,17 @@ impl Sentinel {
         let is_new_epoch = self.epoch_change.1.is_some_and(|at| facts.now.since(at) < self.times.info_period);
         let normal = if is_new_epoch { self.times.info_period.min(1_000) } else { self.times.info_period };
         let Some(master) = self.masters.get(&instance.master()) else { return normal };
-        // SENTINEL RESET follows the last INFO of a master that has become a replica.
-        let is_demoted = matches!(instance, InstanceId::Master(_)) && master.server.upstream().is_some();
+        // A master that has become a replica is restored, replaced or followed according to its last INFO.
+        let is_demoted = matches!(instance, InstanceId::Master(_)) && master.server.role == Role::Replica;
         let normal = if master.has_ack_reports() || is_demoted { normal.min(1_000) } else { normal };
         let failover = master.failover.as_ref();
         let is_electing = failover.is_some_and(|it| it.state == State::SelectReplica && master.is_ack_group());
+        let is_handing_over = failover.is_some_and(|it| it.has_tried_handover() && !it.is_promoted());
         let is_awaited = failover.is_some_and(|failover| failover.state == State::WaitPromotion);
         let is_new = |since: Millis| (0..1_000).contains(&facts.now.since(since));
         match instance {
-            _ if self.awaits_release(facts, instance) || is_electing => URGENT_MS,
+            _ if self.awaits_release(facts, instance) || is_electing || is_handing_over => URGENT_MS,
             InstanceId::Master(_) if master.needs_election_since.is_some() => 2 * URGENT_MS,
-            InstanceId::Master(_) if is_awaited && failover.is_some_and(Failover::is_handed_over) => URGENT_MS,
             // A current INFO is needed to decide whether to confirm this master in a new epoch.
             InstanceId::Master(_) if self.election_deadline(master).is_some_and(is_new) => URGENT_MS,
             InstanceId::Replica(_, key)

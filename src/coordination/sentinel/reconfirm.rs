@@ -130,6 +130,7 @@ impl Sentinel {
     }
 
     fn start_reconfirmation(&mut self, facts: &Facts, key: Key) {
+        debug_assert!(self.masters[&key].peers.values().all(|peer| peer.supports_leases != Some(false)));
         let epoch = self.next_epoch(key);
         let master = self.masters.get_mut(&key).expect("master exists");
         let failures = master.reconfirmation.map_or(0, |last| last.failures.saturating_add(1));
@@ -151,6 +152,7 @@ impl Sentinel {
     }
 
     fn commit_reconfirmation(&mut self, facts: &Facts, key: Key, epoch: u64) {
+        debug_assert!(self.outcome(&self.masters[&key], epoch) == Outcome::Won, "the new epoch needs a majority");
         let master = self.masters.get_mut(&key).expect("master exists");
         (master.config_epoch, master.backoff, master.reconfirmation) = (epoch, None, None);
         let text = format!(

@@ -222,9 +222,12 @@ impl Sentinel {
         ) {
             return;
         }
+        let may_overlap = self.fails_at(FailPoint::GrantsToTwoServers);
         let grants = &mut self.masters.get_mut(&key).expect("master was found above").grants;
         (grants.sent_at, grants.awaits_reply) = (Some(facts.now), true);
         if let Some(until) = until {
+            let has_other_holder = grants.granted.is_some_and(|(holder, end)| holder != to && facts.now < end);
+            debug_assert!(!has_other_holder || may_overlap, "one server at a time holds the grant");
             let before = grants.granted.map(|(_, before)| before);
             grants.granted = Some((to, before.map_or(until, |before| before.max(until))));
         }

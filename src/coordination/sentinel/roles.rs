@@ -29,8 +29,6 @@ impl Sentinel {
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
         let old = &server.info;
         info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
-        let is_synced = info.is_link_up && is_replid_set(&info.replid);
-        info.synced_replid = if is_synced { Some(info.replid.clone()) } else { old.synced_replid.clone() };
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }
@@ -61,6 +59,7 @@ impl Sentinel {
             }
             if is_trusted {
                 self.learn_replicas(facts, key, replicas);
+                self.recall_upstream(facts, key);
             } else if !replicas.is_empty() {
                 // Ask again at once, so that new replicas are known as soon as the lookup has finished.
                 self.masters.get_mut(&key).expect("master exists").server.info_sent_at = None;
@@ -75,6 +74,7 @@ impl Sentinel {
             return;
         }
         let InstanceId::Replica(key, replica) = instance else {
+            self.on_handover_info(facts, instance.master());
             return self.restore_master_role(facts, instance.master());
         };
         match role {
@@ -94,6 +94,18 @@ impl Sentinel {
                 self.emit(Level::Notice, "+slave", InstanceId::Replica(key, replica), "");
                 self.push_action(Action::Save { sync: false });
             }
+        }
+    }
+
+    /// Monitors a server that SENTINEL RESET has removed again, if the master's first INFO names it as its own master. A
+    /// replica does not list the other members, so the sentinel could not find that server otherwise.
+    fn recall_upstream(&mut self, facts: &Facts, key: Key) {
+        let master = self.masters.get_mut(&key).expect("master exists");
+        let removed = std::mem::take(&mut master.removed_by_reset);
+        if let Some((host, port)) = master.server.info.master.clone()
+            && removed.iter().any(|address| self.matches_address(&host, port, address))
+        {
+            self.learn_replicas(facts, key, vec![(host, port)]);
         }
     }
 
@@ -124,7 +136,9 @@ impl Sentinel {
         let master = &self.masters[&key];
         if let Some(failover) = &master.failover {
             let has_won = failover.ballot().is_none_or(|ballot| ballot.is_won_by(&master.replicas[&replica].server));
-            if failover.promoted == Some(replica) && has_won {
+            if failover.handover().is_some() {
+                self.announce_if_handed_over(facts, key);
+            } else if failover.promoted == Some(replica) && has_won {
                 self.on_promoted(facts, key, replica);
             }
             return;

@@ -141,6 +141,9 @@ impl Server {
                 }
                 None => self.close_sentinel_link(id, "the connection was closed immediately"),
             },
+            links::Event::Failed { error, .. } if error.kind() == std::io::ErrorKind::ConnectionRefused => {
+                self.report_sentinel_link_event(id, LinkEvent::Refused(reason(&error)));
+            }
             links::Event::Failed { error, .. } | links::Event::Closed(Some(error)) => {
                 let event = tls::explain_failure(&error).map_or(LinkEvent::Down(reason(&error)), LinkEvent::TlsFailed);
                 self.report_sentinel_link_event(id, event);

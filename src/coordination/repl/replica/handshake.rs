@@ -15,7 +15,7 @@ use redstart_base::millis::Millis;
 use redstart_base::num;
 
 use super::link_failure::{Cause, quote};
-use super::{Action, Consumed, MasterLink, Phase, Resume, Retry, State, StreamStart};
+use super::{Action, Consumed, MasterLink, Phase, Resume, Retry, State, StreamStart, Takeover};
 use crate::repl::replica::transfer::{Kind, Transfer};
 
 /// The maximum length of a reply line.
@@ -251,26 +251,46 @@ impl MasterLink {
             }
         };
         let byte = byte.to_string();
-        match self.failover {
-            true => self.send(&[b"PSYNC", id.as_bytes(), byte.as_bytes(), b"FAILOVER"]),
-            false => self.send(&[b"PSYNC", id.as_bytes(), byte.as_bytes()]),
+        self.takeover = self.takeover.map(|takeover| match takeover {
+            Takeover::Unsent => Takeover::FirstRequest,
+            Takeover::FirstRequest => Takeover::RepeatedRequest,
+            later => later,
+        });
+        match self.takeover {
+            None | Some(Takeover::Verification) => self.send(&[b"PSYNC", id.as_bytes(), byte.as_bytes()]),
+            Some(_) => self.send(&[b"PSYNC", id.as_bytes(), byte.as_bytes(), b"FAILOVER"]),
         }
     }
 
+    /// Makes the next PSYNC ask the other server to become the master (FAILOVER).
+    pub fn request_takeover(&mut self) {
+        self.takeover = Some(Takeover::Unsent);
+    }
+
     fn on_psync_reply(&mut self, now: Millis, line: &[u8]) {
-        let accepted = line.starts_with(b"+FULLRESYNC") || line.starts_with(b"+CONTINUE");
-        if self.failover {
-            self.failover = false;
-            if !accepted {
-                return self.reject_failover(now, line);
+        let is_busy = line.starts_with(b"-LOADING") || line.starts_with(b"-BUSY ");
+        match self.takeover {
+            None => {}
+            // Two masters would remain if this server resumed its role after the other one has taken over.
+            Some(Takeover::RepeatedRequest | Takeover::Verification) if is_busy => {}
+            Some(Takeover::RepeatedRequest) if line.ends_with(b"sent to a master.") => {
+                self.takeover = Some(Takeover::Verification);
+                return self.send_psync();
             }
-            self.actions.push_back(Action::FailoverAccepted);
+            Some(takeover) => {
+                self.takeover = None;
+                let may_sync_fully = takeover != Takeover::Verification;
+                if !line.starts_with(b"+CONTINUE") && !(may_sync_fully && line.starts_with(b"+FULLRESYNC")) {
+                    return self.reject_failover(now, line);
+                }
+                self.actions.push_back(Action::FailoverAccepted);
+            }
         }
         if let Some(rest) = line.strip_prefix(b"+FULLRESYNC") {
             self.on_full_resync(rest);
         } else if let Some(rest) = line.strip_prefix(b"+CONTINUE") {
             self.on_continue(now, rest);
-        } else if [b"-NOMASTERLINK".as_slice(), b"-LOADING", b"-BUSY "].iter().any(|start| line.starts_with(start)) {
+        } else if is_busy || line.starts_with(b"-NOMASTERLINK") {
             self.notice(format!(
                 "Master is currently unable to PSYNC, so this replica will try again: {}",
                 quote(line)

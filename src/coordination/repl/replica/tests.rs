@@ -554,7 +554,7 @@ fn retarget_tries_partial_resync_and_stop_ends_the_link() {
 #[test]
 fn psync_failover_reports_acceptance_or_rejection() {
     let mut probe = Probe::new(Some(resume(70)));
-    probe.link.failover = true;
+    probe.link.request_takeover();
     probe.handshake();
     assert!(probe.sent().ends_with(&format!("*4|$5|PSYNC|$40|{}|$2|71|$8|FAILOVER|", id(1))));
     probe.line(&format!("+CONTINUE {}", id(8)));
@@ -562,13 +562,36 @@ fn psync_failover_reports_acceptance_or_rejection() {
 
     for reply in ["-ERR PSYNC FAILOVER replid must match my replid.", "-NOMASTERLINK Can't SYNC while failing over"] {
         let mut probe = Probe::new(Some(resume(70)));
-        probe.link.failover = true;
+        probe.link.request_takeover();
         probe.handshake();
         probe.actions();
         probe.line(reply);
         assert_eq!(probe.actions(), [Action::Close, Action::FailoverRejected]);
         assert_eq!(probe.link.role_state(), "none");
     }
+}
+
+#[test]
+fn former_master_follows_a_target_that_took_over_without_a_reply() {
+    let repeat_request = || {
+        let mut probe = Probe::new(Some(resume(70)));
+        probe.link.request_takeover();
+        for reply in [None, Some("-BUSY Redis is busy running a script")] {
+            probe.handshake();
+            match reply {
+                None => probe.link.on_closed(probe.now, CloseReason::Eof),
+                Some(reply) => _ = probe.line(reply),
+            }
+            assert!(!probe.after(2).actions().contains(&Action::FailoverRejected));
+        }
+        assert!(probe.handshake().sent().ends_with("|$2|71|$8|FAILOVER|"));
+        assert!(probe.line("-ERR PSYNC FAILOVER can't be sent to a master.").sent().ends_with("|$2|71|"));
+        probe
+    };
+    assert_eq!(repeat_request().line(&format!("+CONTINUE {}", id(8))).actions()[0], Action::FailoverAccepted);
+    // The target has restarted as a master without the data.
+    let actions = repeat_request().line(&format!("+FULLRESYNC {} 0", id(8))).actions();
+    assert_eq!(actions, [Action::Close, Action::FailoverRejected]);
 }
 
 #[test]

@@ -360,7 +360,7 @@ impl World {
                 FailoverAction::ResumeWrites => self.nodes[at].paused = false,
                 FailoverAction::ReplicateFrom(to) => {
                     self.replicaof(at, usize::from(to.port));
-                    self.nodes[at].link.as_mut().unwrap().failover = true;
+                    self.nodes[at].link.as_mut().unwrap().request_takeover();
                 }
                 FailoverAction::StayMaster => self.promote(at),
                 FailoverAction::Log(line) => self.nodes[at].log.push(line.text),

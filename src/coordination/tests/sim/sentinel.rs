@@ -5,6 +5,7 @@ pub mod ack_group;
 mod administration;
 mod checks;
 mod discovery;
+mod handover;
 mod own_address;
 mod rule_mutations;
 mod server;
@@ -757,8 +758,10 @@ fn master_with_two_addresses_does_not_replicate_itself() {
         world.until("the master to be kept", 10_000, |w| {
             w.sentinels.iter().any(|it| it.has_logged("was confirmed in epoch"))
         });
-        world.run(15_000);
-        assert_eq!(world.servers[0].master, None, "seed {seed}: the master replicates itself");
+        for _ in 0..150 {
+            world.run(100);
+            assert_eq!(world.servers[0].master, None, "seed {seed}: the master replicates itself");
+        }
     }
 }
 

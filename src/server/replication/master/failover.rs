@@ -112,7 +112,7 @@ impl Server {
     fn hand_over_to(&mut self, target: &Address) {
         self.follow_master(MasterAddr { host: target.host.clone(), port: target.port });
         if let Some(replica) = &mut self.replication.replica_state {
-            replica.link.failover = true;
+            replica.link.request_takeover();
         }
     }
 
@@ -121,6 +121,12 @@ impl Server {
         let id = call.arg(1);
         log::warn!("Failover request received for replid {}.", id.escape_ascii());
         if !self.replication.is_replica() {
+            // The former master repeats its request if the reply was lost, and would resume its role after an error.
+            let ids = &self.replication.ids;
+            let has_its_writes = call.args.int(2).is_ok_and(|byte| (0..=ids.second_offset()).contains(&byte));
+            if id.eq_ignore_ascii_case(ids.second_id().as_bytes()) && has_its_writes {
+                return Ok(());
+            }
             return Err(CmdError::Fixed("ERR PSYNC FAILOVER can't be sent to a master."));
         }
         if !id.eq_ignore_ascii_case(self.replication.ids.id.as_bytes()) {

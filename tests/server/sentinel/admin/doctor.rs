@@ -91,7 +91,7 @@ fn monitored_by_user(rules: &str) -> (Group, Server) {
 fn doctors_name_the_permissions_that_sentinel_failover_lacks() {
     let (group, sentinel) = monitored_by_user(RULES_OF_REDIS);
     for server in &group.servers {
-        let denial = format!("+client|pause +failover on 127.0.0.1:{}, so SENTINEL FAILOVER can lose", server.port);
+        let denial = format!("+failover on 127.0.0.1:{}, so writes fail briefly", server.port);
         wait_for_diagnosis(&sentinel, &denial);
     }
     wait_until("the log line", || {
@@ -103,7 +103,7 @@ fn doctors_name_the_permissions_that_sentinel_failover_lacks() {
         let report = String::from_utf8(output.stdout).unwrap();
         assert!(report.contains("+failover"), "{report}");
     }
-    set_rules(&group, "+failover +client|pause");
+    set_rules(&group, "+failover");
     wait_until("no missing permission", || !wait_for_diagnosis(&sentinel, "would succeed").contains("permission"));
     assert!(accepts_write(group.first));
 }

@@ -10,5 +10,6 @@ mod failover;
 mod files;
 mod fixture;
 mod full_disk;
+mod handover;
 mod hello;
 mod lease;

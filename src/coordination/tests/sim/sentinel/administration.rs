@@ -7,20 +7,20 @@ use super::{FAILOVER, assert_no_lost_writes, leased, lost_writes, recent_writes,
 
 /// The default of `down-after-milliseconds`. With this value, any wait for a master's write lease to expire shows up as
 /// a long outage.
-const LONG: &str = "30000";
+pub(super) const LONG: &str = "30000";
 
-fn set(world: &mut World, sentinel: usize, option: &str, value: &str) {
+pub(super) fn set(world: &mut World, sentinel: usize, option: &str, value: &str) {
     let args = [option, value].map(|arg| arg.as_bytes().to_vec());
     world.apply(sentinel, |core, facts| core.set(facts, NAME, &args)).unwrap();
 }
 
-fn failover(world: &mut World, sentinel: usize) {
+pub(super) fn failover(world: &mut World, sentinel: usize) {
     world.apply(sentinel, |core, facts| core.failover(facts, NAME)).unwrap();
 }
 
 /// Returns a group of three servers and three sentinels. With odd seeds, the sentinels grant write leases to the
 /// master.
-fn group(seed: u64, down_after: &str) -> World {
+pub(super) fn group(seed: u64, down_after: &str) -> World {
     println!("REDSTART_SEED={seed}");
     let mut world = World::formed_with(3, 3, seed, seed % 2 == 1);
     (0..3).for_each(|sentinel| set(&mut world, sentinel, "down-after-milliseconds", down_after));
@@ -29,7 +29,7 @@ fn group(seed: u64, down_after: &str) -> World {
 }
 
 /// Returns the longest interval without an acknowledged write between `since` and now.
-fn longest_outage(world: &World, since: i64) -> i64 {
+pub(super) fn longest_outage(world: &World, since: i64) -> i64 {
     let acknowledged = world.acknowledged.iter().map(|(_, at)| *at).filter(|at| *at > since);
     let times: Vec<i64> = [since].into_iter().chain(acknowledged).chain([world.now]).collect();
     times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
@@ -284,7 +284,7 @@ fn different_timeouts_do_not_pause_writes() {
 
 #[test]
 #[ignore = "slow"]
-fn manual_failover_keeps_data_if_master_restarted_with_less_or_is_loading() {
+fn manual_failover_replaces_a_restarted_master_while_it_loads_or_once_it_is_stopped() {
     for seed in seeds(12) {
         let mut world = group(seed, LONG);
         let kept = world.servers[1].writes.clone();
@@ -296,6 +296,13 @@ fn manual_failover_keeps_data_if_master_restarted_with_less_or_is_loading() {
         world.start(0);
         world.run(1_500);
         failover(&mut world, 0);
+        if seed % 3 != 2 {
+            // The master has acknowledged new writes, so only the administrator may give them up.
+            world.run(11_000);
+            assert!(world.advertised_master(0) == Some(0) && world.sentinels[0].has_logged("or stop the master"));
+            world.kill(0);
+            failover(&mut world, 0);
+        }
         world.until("a new master", 1_000, |world| world.advertised_master(0) != Some(0));
         assert!(world.servers[world.advertised_master(0).unwrap()].writes.starts_with(&kept));
     }
@@ -321,9 +328,9 @@ fn manual_failover_does_not_promote_a_restarted_replica_with_more_keys() {
 }
 
 #[test]
-fn manual_failover_promotes_a_replica_that_returns_long_after_its_empty_master() {
+fn manual_failover_keeps_the_writes_of_a_master_that_started_empty_long_before_its_replica() {
     let mut world = World::formed(2, 3, 1);
-    let kept = world.servers[1].writes.clone();
+    let since = world.now + 1;
     world.servers[0].is_persistent = false;
     world.servers[1].writes.extend(1_000_000..1_010_000);
     [0, 1].into_iter().for_each(|server| world.kill(server));
@@ -333,8 +340,8 @@ fn manual_failover_promotes_a_replica_that_returns_long_after_its_empty_master()
     world.start(1);
     world.run(1_500);
     failover(&mut world, 0);
-    world.until("a new master", 1_000, |world| world.advertised_master(0) == Some(1));
-    assert!(world.servers[1].writes.starts_with(&kept));
+    world.run(11_000);
+    assert_eq!((world.advertised_master(0), lost_writes(&world, since)), (Some(0), 0));
 }
 
 #[test]
@@ -460,7 +467,7 @@ fn manual_failover_is_aborted_although_the_connection_to_the_waiting_master_was_
 }
 
 #[test]
-fn manual_failover_does_not_wait_for_a_master_that_restarts_at_once() {
+fn manual_failover_continues_with_a_master_that_restarts_at_once() {
     let mut world = group(0, LONG);
     (1..3).for_each(|replica| world.servers[replica].is_lagging = true);
     world.run(1_000);
@@ -468,7 +475,10 @@ fn manual_failover_does_not_wait_for_a_master_that_restarts_at_once() {
     world.until("the handover", 1_000, |world| world.sentinels[0].has_logged("wait-promotion"));
     world.kill(0);
     world.start(0);
-    world.until("a new master", 1_500, |world| world.advertised_master(0) != Some(0));
+    world.run(500);
+    (1..3).for_each(|replica| world.servers[replica].is_lagging = false);
+    world.until("a new master", 1_000, |world| world.advertised_master(0) != Some(0));
+    assert_no_lost_writes(&world, 0);
 }
 
 #[test]

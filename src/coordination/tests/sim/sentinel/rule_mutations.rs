@@ -69,6 +69,7 @@ fn each_election_rule_is_needed() {
 fn each_promotion_rule_is_needed() {
     check(AdvertisesBeforePromotion, stalled_master_accepts_no_write_after_it_was_replaced, "but others advertise");
     check(OldMasterEligibleAtOnce, old_master_that_returns_first_does_not_take_over, WRITES_LOST);
+    check(PromotesBesideSilentMaster, handover::manual_failover_waits_for_a_busy_master, WRITES_LOST);
     check(EndsBeforePromotionAck, manual_failover_loses_no_write, "would replicate the old one");
     check(
         EmptyReplicaRanksEqually,

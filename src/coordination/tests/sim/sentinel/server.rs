@@ -45,8 +45,6 @@ pub struct Server {
     /// The target replica and the deadline of a FAILOVER in progress.
     pub failover: Option<(usize, i64)>,
     pub loads_until: i64,
-    /// The end of a CLIENT PAUSE WRITE.
-    pub paused_until: i64,
     /// Whether the server supports the write leases that sentinels grant. False models a Redis or Valkey server.
     pub supports_leases: bool,
     pub lease: Lease,
@@ -90,7 +88,6 @@ impl Server {
             has_synced: false,
             failover: None,
             loads_until: 0,
-            paused_until: 0,
             supports_leases: true,
             lease,
             lease_file: None,
@@ -134,6 +131,12 @@ impl Server {
         self.save_lease_file();
     }
 
+    pub fn abort_failover(&mut self, clock: i64, rng: &mut Rng) {
+        if self.failover.take().is_some() && self.master.is_some() {
+            self.promote(clock, rng);
+        }
+    }
+
     pub fn follow(&mut self, master: usize, now: i64, clock: i64) {
         if self.master.is_none() {
             self.lease.on_demotion(Millis(clock));
@@ -164,7 +167,7 @@ impl Server {
 
     /// Returns true if the server accepts client writes.
     pub fn accepts_writes(&self, now: i64) -> bool {
-        self.is_up && self.master.is_none() && self.failover.is_none() && now >= self.loads_until.max(self.paused_until)
+        self.is_up && self.master.is_none() && self.failover.is_none() && now >= self.loads_until
     }
 
     pub fn info(&self, view: &View<'_>) -> String {
@@ -179,7 +182,7 @@ impl Server {
             text.extend(self.lease.off_reason().map(|reason| format!("sentinel_lease_reason:{reason}\r\n")));
         }
         match self.master {
-            None => text += &format!("role:master\r\nmaster_repl_offset:{offset}\r\n"),
+            None => text += "role:master\r\n",
             Some(master) => {
                 let status = if self.link_down_since.is_none() { "up" } else { "down" };
                 let host = (view.host)(master);
@@ -196,6 +199,12 @@ impl Server {
             let host = (view.host)(*replica);
             text += &format!("slave{number}:ip={host},port={PORT},state=online,offset={offset},lag=0\r\n");
         }
-        text + &format!("master_replid:{}\r\nmaster_replid2:{}\r\n", self.replid, self.replid2)
+        if self.failover.is_some() {
+            text += "master_failover_state:failover-in-progress\r\n";
+        }
+        text + &format!(
+            "master_repl_offset:{offset}\r\nmaster_replid:{}\r\nmaster_replid2:{}\r\n",
+            self.replid, self.replid2
+        )
     }
 }

@@ -47,6 +47,9 @@ enum Event {
     Broken {
         conn: usize,
     },
+    Refused {
+        conn: usize,
+    },
 }
 
 /// A connection from a sentinel to a server or to another sentinel. Machines share one index range, with the servers
@@ -364,7 +367,7 @@ impl World {
         self.sentinels[number].links.insert(link, conn);
         if !self.is_cut(from, to) && !self.is_cut(to, from) {
             let delay = 2 * self.latency();
-            let event = if self.is_up(to) { Event::Connected { conn } } else { Event::Broken { conn } };
+            let event = if self.is_up(to) { Event::Connected { conn } } else { Event::Refused { conn } };
             self.schedule(delay, event);
         }
     }
@@ -401,7 +404,10 @@ impl World {
         let machine = match &event {
             Event::Tick(number, _) => self.machine(*number),
             Event::Request { conn, .. } => self.conns[*conn].to,
-            Event::Reply { conn, .. } | Event::Broken { conn } | Event::Connected { conn } => self.conns[*conn].from,
+            Event::Reply { conn, .. }
+            | Event::Broken { conn }
+            | Event::Refused { conn }
+            | Event::Connected { conn } => self.conns[*conn].from,
             Event::Copy => return self.copy_all(),
         };
         if self.paused_until[machine] > self.now {
@@ -421,7 +427,8 @@ impl World {
                 let link_event = LinkEvent::Up { remote: ip(to), local: ip(machine) };
                 self.notify_sentinel(conn, |core, facts| core.on_link(facts, link, link_event));
             }
-            Event::Broken { conn } => self.break_off(conn),
+            Event::Broken { conn } => self.break_off(conn, LinkEvent::Down("broken".to_string())),
+            Event::Refused { conn } => self.break_off(conn, LinkEvent::Refused("refused".to_string())),
             Event::Reply { conn, bytes } => {
                 let link = self.conns[conn].link;
                 self.notify_sentinel(conn, |core, facts| core.on_reply(facts, link, &bytes, Certainty::Final));
@@ -441,13 +448,13 @@ impl World {
         }
     }
 
-    fn break_off(&mut self, conn: usize) {
+    fn break_off(&mut self, conn: usize, event: LinkEvent) {
         let (from, link) = (self.conns[conn].from, self.conns[conn].link);
         if self.is_alive(conn, from, self.conns[conn].start_counts.0) {
             self.conns[conn].is_open = false;
             let number = from - self.servers.len();
             self.sentinels[number].links.remove(&link);
-            self.apply(number, |core, facts| core.on_link(facts, link, LinkEvent::Down("broken".to_string())));
+            self.apply(number, |core, facts| core.on_link(facts, link, event));
         }
     }
 
@@ -524,6 +531,9 @@ impl World {
                 }
             }
             b"SLAVEOF" if is_loading => reply.error(b"LOADING Redis is loading the dataset in memory"),
+            b"SLAVEOF" if self.servers[number].failover.is_some() => {
+                reply.error(b"ERR not allowed while failing over.")
+            }
             b"SLAVEOF" => {
                 self.add_trace(
                     number,
@@ -535,10 +545,6 @@ impl World {
                 }
                 reply.ok();
             }
-            b"CLIENT" if words[1] == b"PAUSE" => {
-                self.servers[number].paused_until = now + text(2).parse::<i64>().unwrap();
-                reply.ok();
-            }
             b"CONFIG" => {
                 self.saving_until[number] = now + self.servers[number].rewrite_ms;
                 self.paused_until[number] = self.saving_until[number];
@@ -548,7 +554,7 @@ impl World {
             b"FAILOVER" if words[1] == b"LEASE" => self.execute_lease_command(number, &words[2..], reply),
             b"FAILOVER" if !self.servers[number].supports_failover => reply.error(b"ERR unknown command 'FAILOVER'"),
             b"FAILOVER" if words.len() == 2 => {
-                self.servers[number].failover = None;
+                self.servers[number].abort_failover(clock, &mut self.rng);
                 reply.ok();
             }
             b"FAILOVER" if self.servers[number].failover.is_some() => reply.error(b"ERR FAILOVER already in progress."),
@@ -650,17 +656,26 @@ impl World {
             }
         }
         self.acknowledge_pending_writes();
-        for number in 0..self.servers.len() {
-            let Some((to, until)) = self.servers[number].failover else { continue };
-            if self.servers[to].writes == self.servers[number].writes && self.servers[to].link_down_since.is_none() {
-                let clocks = (self.clock(to), self.clock(number));
-                self.add_trace(number, &format!("hands over to {to}"));
-                self.servers[to].promote(clocks.0, &mut self.rng);
-                self.servers[number].failover = None;
-                self.servers[number].follow(to, self.now, clocks.1);
-            } else if self.now > until {
-                self.servers[number].failover = None;
-            }
+        (0..self.servers.len()).for_each(|number| self.advance_handover(number));
+    }
+
+    /// Advances FAILOVER. The master first steps down, and then asks the target to take over.
+    fn advance_handover(&mut self, number: usize) {
+        let is_running = |machine: usize| self.servers[machine].is_up && self.paused_until[machine] <= self.now;
+        let Some((to, until)) = self.servers[number].failover.filter(|_| is_running(number)) else { return };
+        let is_reached = is_running(to) && !self.is_cut(number, to) && !self.is_cut(to, number);
+        let (own, target, clock) = (&self.servers[number], &self.servers[to], self.clock(number));
+        if own.master.is_none() && target.writes == own.writes && target.link_down_since.is_none() {
+            self.add_trace(number, &format!("steps down for {to}"));
+            self.servers[number].follow(to, self.now, clock);
+        } else if own.master.is_none() && self.now > until {
+            self.servers[number].failover = None;
+        } else if own.master.is_some() && is_reached && (target.master.is_none() || target.replid != own.replid) {
+            self.servers[number].abort_failover(clock, &mut self.rng);
+        } else if own.master.is_some() && is_reached {
+            let clock = self.clock(to);
+            self.servers[to].promote(clock, &mut self.rng);
+            self.servers[number].failover = None;
         }
     }
 

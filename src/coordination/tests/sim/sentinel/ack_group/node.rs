@@ -179,7 +179,6 @@ pub struct Node {
     pub held: VecDeque<HeldReply>,
     pub accepts_writes: bool,
     pub handover: Option<Handover>,
-    pub paused_until: i64,
     /// The additional delay of the replication messages to this server, and of those from it.
     pub lag: (i64, i64),
 }
@@ -216,7 +215,6 @@ impl Node {
             held: VecDeque::new(),
             accepts_writes: false,
             handover: None,
-            paused_until: 0,
             lag: (0, 0),
         }
     }

@@ -136,7 +136,7 @@ impl Nodes {
     fn write(&mut self, number: usize) {
         let node = &mut self.all[number];
         let ledger = if node.is_neighbour { &mut self.neighbour_ledger } else { &mut self.ledger };
-        let is_paused = node.handover.is_some() || self.now < node.paused_until;
+        let is_paused = node.handover.is_some();
         // The guarantee does not cover a group that recreated servers have started.
         let has_clients =
             self.has_clients && (node.is_switched_off || !ledger.is_of_other_group(node.core.record().term));
@@ -333,10 +333,6 @@ impl Nodes {
             }
             ["CONFIG", "REWRITE"] => {
                 node.configured_master = node.master;
-                Ok(())
-            }
-            ["CLIENT", "PAUSE", ms, _] => {
-                node.paused_until = now + ms.parse::<i64>().unwrap();
                 Ok(())
             }
             ["FAILOVER", ..] => self.change_master(number, &words[1..]),

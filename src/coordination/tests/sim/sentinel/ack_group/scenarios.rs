@@ -281,21 +281,36 @@ fn reset_finds_the_master_of_a_group_that_was_recreated_after_a_failover() {
 }
 
 #[test]
-fn doctor_advises_no_promotion_of_a_monitored_server_that_has_a_master() {
+fn reset_before_the_start_of_a_recreated_group_finds_its_master() {
     for mut world in groups(1) {
         erase_group_after_failover(&mut world);
         reset_sentinels(&mut world, 0);
         (0..3).for_each(|server| world.start_server(server));
-        world.run(10_000);
-        let advice = world.apply(0, |core, facts| core.doctor_report(facts, NAME)).unwrap();
-        assert!(advice.contains("run 'SENTINEL REMOVE m' on each") && !advice.contains("NO ONE"), "{advice}");
-        world.ledger.shared.insert(0);
+        world.check_recovery(20_000);
+        assert_eq!(world.nodes().leader(), Some(0));
+    }
+}
+
+#[test]
+fn doctor_advises_no_promotion_of_a_monitored_server_that_has_a_master() {
+    let monitor = |world: &mut World, server: usize| {
         for sentinel in 0..SENTINELS {
             world.apply(sentinel, |core, facts| {
                 core.remove(NAME).unwrap();
-                core.monitor(facts, NAME, Address { host: ip(0).to_string(), ip: ip(0), port: PORT }, 2).unwrap();
+                let address = Address { host: ip(server).to_string(), ip: ip(server), port: PORT };
+                core.monitor(facts, NAME, address, 2).unwrap();
             });
         }
+    };
+    for mut world in groups(1) {
+        erase_group_after_failover(&mut world);
+        world.ledger.shared.insert(0);
+        monitor(&mut world, 2);
+        (0..3).for_each(|server| world.start_server(server));
+        world.run(10_000);
+        let advice = world.apply(0, |core, facts| core.doctor_report(facts, NAME)).unwrap();
+        assert!(advice.contains("run 'SENTINEL REMOVE m' on each") && !advice.contains("NO ONE"), "{advice}");
+        monitor(&mut world, 0);
         world.check_recovery(10_000);
     }
 }

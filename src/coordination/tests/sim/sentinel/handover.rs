@@ -1,0 +1,138 @@
+//! SENTINEL FAILOVER of a running master loses no write, whatever disturbs the handover.
+
+use super::administration::{LONG, failover, group, longest_outage};
+use super::world::{NAME, World};
+use super::{assert_no_lost_writes, recent_writes, seeds};
+
+const SERVERS: usize = 3;
+
+/// Disturbs a server or a connection for at most three seconds, which makes no sentinel flag a server as down.
+fn disturb(world: &mut World) {
+    let (server, other) = (world.rng.index(SERVERS), world.rng.index(SERVERS + 3));
+    let ms = world.rng.below(3_000) as i64;
+    match world.rng.below(6) {
+        0 => world.pause(server, ms),
+        1 => world.cuts.extend([(server, other), (other, server)]),
+        2 => world.servers[server].is_lagging = true,
+        3 => world.reset_connections(server),
+        4 => world.delay = 1 + ms / 5,
+        _ => {
+            world.reset_connections(server);
+            world.cuts.insert((other, server));
+        }
+    }
+}
+
+fn heal(world: &mut World) {
+    world.cuts.clear();
+    world.delay = 2;
+    world.servers.iter_mut().for_each(|server| server.is_lagging = false);
+}
+
+#[test]
+#[ignore = "slow"]
+fn manual_failover_loses_no_write_beside_random_disturbances() {
+    let mut moved = 0;
+    for seed in seeds(300) {
+        let mut world = group(seed, LONG);
+        world.servers[0].supports_failover = seed % 3 != 0;
+        let start = world.rng.index(4);
+        for step in 0..4 {
+            if step == start {
+                // The sentinel refuses the command if no replica is eligible just then.
+                _ = world.apply(0, |core, facts| core.failover(facts, NAME));
+            }
+            let limit = [20, 200, 1_500][world.rng.index(3)];
+            let ms = world.rng.below(limit) as i64;
+            world.run(ms);
+            disturb(&mut world);
+        }
+        world.run(3_000);
+        heal(&mut world);
+        world.run(20_000);
+        world.until("all agree", 60_000, World::is_converged);
+        assert_no_lost_writes(&world, 0);
+        assert!(recent_writes(&world) > 3);
+        moved += u64::from(world.advertised_master(0) != Some(0));
+    }
+    assert!(2 * moved >= seeds(300).count() as u64, "only {moved} failovers have succeeded");
+}
+
+#[test]
+pub(super) fn manual_failover_waits_for_a_busy_master() {
+    for seed in seeds(2) {
+        let mut world = group(seed, "5000");
+        (1..SERVERS).for_each(|replica| world.servers[replica].is_lagging = true);
+        world.run(100);
+        failover(&mut world, 0);
+        world.until("the request", 1_000, |world| world.sentinels[0].has_logged("wait-promotion"));
+        world.pause(0, 2_000);
+        world.run(2_000);
+        heal(&mut world);
+        world.until("a new master", 10_000, |world| world.advertised_master(0) != Some(0) && world.is_converged());
+        assert_no_lost_writes(&world, 0);
+    }
+}
+
+#[test]
+fn master_without_the_failover_command_resumes_if_the_replicas_lag() {
+    let mut world = group(0, "5000");
+    world.servers[0].supports_failover = false;
+    (1..SERVERS).for_each(|replica| world.servers[replica].is_lagging = true);
+    world.run(100);
+    let since = world.now;
+    failover(&mut world, 0);
+    world.run(7_000);
+    assert!(world.advertised_master(0) == Some(0) && world.sentinels[0].has_logged("is aborted"));
+    assert!(longest_outage(&world, since) < 3_000);
+    assert_no_lost_writes(&world, 0);
+}
+
+#[test]
+fn master_resumes_if_the_target_fails_after_the_demotion() {
+    for supports_failover in [false, true] {
+        let mut world = World::formed(2, 3, 1);
+        world.servers[0].supports_failover = supports_failover;
+        let since = world.now;
+        failover(&mut world, 0);
+        while world.servers[0].master.is_none() {
+            world.run(1);
+        }
+        world.kill(1);
+        world.run(5_000);
+        assert!(world.advertised_master(0) == Some(0) && longest_outage(&world, since) < 500);
+        assert_no_lost_writes(&world, 0);
+    }
+}
+
+#[test]
+fn other_sentinels_restore_a_master_whose_sentinel_stops_after_the_demotion() {
+    let mut world = group(0, LONG);
+    world.servers[0].supports_failover = false;
+    let since = world.now;
+    failover(&mut world, 2);
+    while world.servers[0].master.is_none() {
+        world.run(1);
+    }
+    world.kill(SERVERS + 2);
+    world.run(15_000);
+    assert!(world.is_converged() && longest_outage(&world, since) < 11_000);
+    assert_no_lost_writes(&world, 0);
+}
+
+#[test]
+fn repeated_reset_follows_a_switch_by_hand() {
+    for resets in [1, 2] {
+        let mut world = group(0, "5000");
+        world.ledger.shared.insert(0);
+        let (now, clock) = (world.now, world.clock(1));
+        world.servers[1].promote(clock, &mut world.rng);
+        [0, 2].into_iter().for_each(|server| world.servers[server].follow(1, now, clock));
+        for _ in 0..resets {
+            (0..3).for_each(|sentinel| _ = world.apply(sentinel, |core, facts| core.reset(facts, NAME.as_bytes())));
+            world.run(4_000);
+        }
+        world.until("all agree", 10_000, World::is_converged);
+        assert_eq!(world.advertised_master(0), Some(1));
+    }
+}
