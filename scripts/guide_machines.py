@@ -3,6 +3,7 @@
 A machine is a set of namespaces with an address and its own /etc, /opt, /root, /usr/local and /var/backups.
 """
 
+import abc
 import contextlib
 import os
 import re
@@ -295,8 +296,8 @@ class OldServers:
         wait_until("the source's roles", lambda: all(node.text("CLUSTER", "NODES").count("slave") == 2 for node in nodes))
 
 
-class ProductionCluster(contextlib.ExitStack):
-    """The cluster of the production guide. A method that is named after a heading takes that section's blocks."""
+class Deployment(contextlib.ExitStack, abc.ABC):
+    """The servers of a production guide. A method that is named after a heading takes that section's blocks."""
 
     def __init__(self, work: Path, tarball: Path, source: Path, machines: list[Machine] | None = None) -> None:
         super().__init__()
@@ -317,9 +318,12 @@ class ProductionCluster(contextlib.ExitStack):
         with connected(machine.address, self.password()) as client:
             return client.text(*words)
 
+    @abc.abstractmethod
     def wait_until_healthy(self) -> None:
-        doctor = f"/opt/redstart/bin/redis-cli --cluster doctor {self.first.address}:{PORT}"
-        Shell(self.first).repeat(f"REDISCLI_AUTH={self.password()} {doctor}")
+        """Waits until the doctor expects a failover to succeed."""
+
+    def address_for_writes(self) -> str:
+        return self.first.address
 
     def verify(self, application: Application) -> None:
         self.wait_until_healthy()
@@ -336,13 +340,13 @@ class ProductionCluster(contextlib.ExitStack):
         for machine in self.machines:
             self.install_on(machine, install)
 
-    def create_the_cluster(self, create: str, doctor: str) -> None:
-        shell = Shell(self.first)
-        shell.run(create)
-        shell.repeat(doctor)
-
     def back_up(self, schedule: str) -> None:
         run_on_each(self.shells(), schedule)
+
+    def run_backup_job(self) -> None:
+        # Cron runs what follows the five time fields and the user.
+        run_cron_job = """env -i PATH=/usr/bin:/bin sh -c "$(cut -d ' ' -f 7- /etc/cron.d/redstart)" """
+        run_on_each(self.shells(), f"rm -rf /var/backups/redstart; {run_cron_job}; ls /var/backups/redstart/*/dump.rdb")
 
     def move_your_data(self, move: str, back_up: str) -> None:
         shell = Shell(self.first)
@@ -357,7 +361,7 @@ class ProductionCluster(contextlib.ExitStack):
             shell.finish()
         self.before_cutover.keys = self.application.keys.copy()
         self.password_suffix = "".join(re.findall(r"moved-[0-9a-f]+", shell.output())[-1:])
-        with self.application.running(self.first.address, self.password()):
+        with self.application.running(self.address_for_writes(), self.password()):
             run_on_each(self.shells(), back_up)
         self.verify(self.application)
 
@@ -365,6 +369,19 @@ class ProductionCluster(contextlib.ExitStack):
         Shell(self.first).run(stop, SOURCE_PASSWORD + self.password_suffix)
         for machine in self.source.machines:
             require(not is_listening(machine.address, PORT), f"the old server {machine.address} still runs")
+
+
+class ProductionCluster(Deployment):
+    """The cluster of docs/production.md."""
+
+    def wait_until_healthy(self) -> None:
+        doctor = f"/opt/redstart/bin/redis-cli --cluster doctor {self.first.address}:{PORT}"
+        Shell(self.first).repeat(f"REDISCLI_AUTH={self.password()} {doctor}")
+
+    def create_the_cluster(self, create: str, doctor: str) -> None:
+        shell = Shell(self.first)
+        shell.run(create)
+        shell.repeat(doctor)
 
 
 def make_tarball(programs: Path, work: Path) -> Path:
