@@ -43,10 +43,13 @@ systemctl() {
         'enable --now redstart' | 'enable --now redstart-sentinel')
             ln -s "/etc/systemd/system/$3.service" "$MACHINE/$3.unit" && start_service "$3"
             ;;
+        'enable --now redstart redstart-sentinel') systemctl enable --now "$3" && systemctl enable --now "$4" ;;
+        'restart redstart redstart-sentinel') for_enabled_services stop_service TERM && for_enabled_services start_service ;;
         'start redstart') start_service ;;
         'stop redstart') stop_service TERM ;;
         'restart redstart') stop_service TERM && start_service ;;
-        'restart haproxy') haproxy -D -f /etc/haproxy/haproxy.cfg ;;
+        'restart haproxy') haproxy -W -D -p "$MACHINE/haproxy.pid" -f /etc/haproxy/haproxy.cfg ;;
+        'reload haproxy') kill -USR2 "$(cat "$MACHINE/haproxy.pid")" ;;
         'reload prometheus') kill -HUP "$(cat "$MACHINE/prometheus.pid")" ;;
         *)
             echo "there is no substitute for: systemctl $*" >&2

@@ -1,4 +1,4 @@
-"""The machines, servers and application that check-production-guide and check-task-guides share.
+"""The machines, servers and application that the checks of the guides share.
 
 A machine is a set of namespaces with an address and its own /etc, /opt, /root, /usr/local and /var/backups.
 """
@@ -236,8 +236,8 @@ class Application:
         wanted = len(self.keys) + 200
         wait_until("writes of the application", lambda: len(self.keys) >= wanted)
 
-    def is_stored_on(self, machines: list[Machine], password: str) -> bool:
-        """Returns true if two nodes have the keys of each shard."""
+    def is_stored_on(self, machines: list[Machine], password: str, wanted_copies: int = 2) -> bool:
+        """Returns true if that many nodes have the keys of each shard."""
         for tag in TAGS:
             keys = [key for key in self.keys if key.startswith(tag)]
             copies = 0
@@ -246,7 +246,7 @@ class Application:
                     succeeds(client, "READONLY")  # Only a cluster has this command.
                     if succeeds(client, "EXISTS", tag):
                         copies += client.array("MGET", *keys) == [key.upper() for key in keys]
-            if copies != 2:
+            if copies != wanted_copies:
                 return False
         return True
 
@@ -299,10 +299,14 @@ class OldServers:
 class Deployment(contextlib.ExitStack, abc.ABC):
     """The servers of a production guide. A method that is named after a heading takes that section's blocks."""
 
+    SIZE: int
+    # The number of nodes that store each key.
+    COPIES: int
+
     def __init__(self, work: Path, tarball: Path, source: Path, machines: list[Machine] | None = None) -> None:
         super().__init__()
         self.work, self.tarball = work, tarball
-        self.machines = machines or [Machine(work, number) for number in range(1, 5)]
+        self.machines = machines or [Machine(work, number) for number in range(1, self.SIZE + 1)]
         self.first = self.machines[0]
         self.source = OldServers(work, source, range(11, 15))
         self.password_suffix = ""
@@ -327,14 +331,14 @@ class Deployment(contextlib.ExitStack, abc.ABC):
 
     def verify(self, application: Application) -> None:
         self.wait_until_healthy()
-        wait_until("all acknowledged writes on two nodes", lambda: application.is_stored_on(self.machines, self.password()))
+        wait_until("all acknowledged writes", lambda: application.is_stored_on(self.machines, self.password(), self.COPIES))
 
     def prepare_the_machines(self, create_password: str) -> None:
         Shell(self.first).run(create_password)
 
     def install_on(self, machine: Machine, install: str) -> None:
         shutil.copy(self.tarball, machine.root / "root")
-        Shell(machine).run(install.replace(f"address={self.first.address}", f"address={machine.address}"))
+        Shell(machine).run(re.sub(r"address=\S+", f"address={machine.address}", install))
 
     def install_and_configure(self, install: str) -> None:
         for machine in self.machines:
@@ -374,6 +378,8 @@ class Deployment(contextlib.ExitStack, abc.ABC):
 class ProductionCluster(Deployment):
     """The cluster of docs/production.md."""
 
+    SIZE, COPIES = 4, 2
+
     def wait_until_healthy(self) -> None:
         doctor = f"/opt/redstart/bin/redis-cli --cluster doctor {self.first.address}:{PORT}"
         Shell(self.first).repeat(f"REDISCLI_AUTH={self.password()} {doctor}")
@@ -382,6 +388,44 @@ class ProductionCluster(Deployment):
         shell = Shell(self.first)
         shell.run(create)
         shell.repeat(doctor)
+
+
+class SentinelGroup(Deployment):
+    """The servers and sentinels of docs/sentinel.md."""
+
+    SIZE, COPIES = 3, 3
+    GUIDE = (ROOT / "docs/sentinel.md").read_text()
+    CREATE_PASSWORD, INSTALL, DOCTOR = sections(GUIDE)["Install the group"]
+
+    def install_the_group(self) -> None:
+        self.prepare_the_machines(self.CREATE_PASSWORD)
+        self.install_and_configure(self.INSTALL)
+        self.wait_until_healthy()
+
+    def replication(self, machine: Machine) -> dict[str, str]:
+        with connected(machine.address, self.password()) as client:
+            return client.fields("INFO", "replication")
+
+    def wait_until_healthy(self) -> None:
+        def linked_replicas() -> int:
+            return sum(self.replication(machine).get("master_link_status") == "up" for machine in self.machines)
+
+        wait_until("two replicas", lambda: linked_replicas() == 2)
+        for shell in self.shells():
+            shell.repeat(self.DOCTOR, "OK 3 usable Sentinels", "would succeed")
+
+    def master(self) -> Machine:
+        (master,) = (machine for machine in self.machines if self.replication(machine)["role"] == "master")
+        return master
+
+    def address_for_writes(self) -> str:
+        return self.master().address
+
+    def wait_for_failover(self, old: Machine) -> Machine:
+        """Returns the new master. Does not connect to the old one, which may be unreachable."""
+        others = [machine for machine in self.machines if machine != old]
+        wait_until("a new master", lambda: any(self.replication(machine)["role"] == "master" for machine in others))
+        return next(machine for machine in others if self.replication(machine)["role"] == "master")
 
 
 def make_tarball(programs: Path, work: Path) -> Path:
