@@ -402,20 +402,23 @@ class SentinelGroup(Deployment):
         self.install_and_configure(self.INSTALL)
         self.wait_until_healthy()
 
-    def replication(self, machine: Machine) -> dict[str, str]:
+    def info(self, machine: Machine) -> dict[str, str]:
+        """Tries twice, because a sentinel closes all connections of a server whose role it changes."""
+        with contextlib.suppress(ConnectionError), connected(machine.address, self.password()) as client:
+            return client.fields("INFO")
         with connected(machine.address, self.password()) as client:
-            return client.fields("INFO", "replication")
+            return client.fields("INFO")
 
     def wait_until_healthy(self) -> None:
         def linked_replicas() -> int:
-            return sum(self.replication(machine).get("master_link_status") == "up" for machine in self.machines)
+            return sum(self.info(machine).get("master_link_status") == "up" for machine in self.machines)
 
         wait_until("two replicas", lambda: linked_replicas() == 2)
         for shell in self.shells():
             shell.repeat(self.DOCTOR, "OK 3 usable Sentinels", "would succeed")
 
     def master(self) -> Machine:
-        (master,) = (machine for machine in self.machines if self.replication(machine)["role"] == "master")
+        (master,) = (machine for machine in self.machines if self.info(machine)["role"] == "master")
         return master
 
     def address_for_writes(self) -> str:
@@ -424,8 +427,8 @@ class SentinelGroup(Deployment):
     def wait_for_failover(self, old: Machine) -> Machine:
         """Returns the new master. Does not connect to the old one, which may be unreachable."""
         others = [machine for machine in self.machines if machine != old]
-        wait_until("a new master", lambda: any(self.replication(machine)["role"] == "master" for machine in others))
-        return next(machine for machine in others if self.replication(machine)["role"] == "master")
+        wait_until("a new master", lambda: any(self.info(machine)["role"] == "master" for machine in others))
+        return next(machine for machine in others if self.info(machine)["role"] == "master")
 
 
 def make_tarball(programs: Path, work: Path) -> Path:
