@@ -1,8 +1,9 @@
-"""The machines, servers and application that check-production-guide and check-task-guides share.
+"""The machines, servers and application that the checks of the guides share.
 
 A machine is a set of namespaces with an address and its own /etc, /opt, /root, /usr/local and /var/backups.
 """
 
+import abc
 import contextlib
 import os
 import re
@@ -235,8 +236,8 @@ class Application:
         wanted = len(self.keys) + 200
         wait_until("writes of the application", lambda: len(self.keys) >= wanted)
 
-    def is_stored_on(self, machines: list[Machine], password: str) -> bool:
-        """Returns true if two nodes have the keys of each shard."""
+    def is_stored_on(self, machines: list[Machine], password: str, wanted_copies: int = 2) -> bool:
+        """Returns true if that many nodes have the keys of each shard."""
         for tag in TAGS:
             keys = [key for key in self.keys if key.startswith(tag)]
             copies = 0
@@ -245,7 +246,7 @@ class Application:
                     succeeds(client, "READONLY")  # Only a cluster has this command.
                     if succeeds(client, "EXISTS", tag):
                         copies += client.array("MGET", *keys) == [key.upper() for key in keys]
-            if copies != 2:
+            if copies != wanted_copies:
                 return False
         return True
 
@@ -295,13 +296,17 @@ class OldServers:
         wait_until("the source's roles", lambda: all(node.text("CLUSTER", "NODES").count("slave") == 2 for node in nodes))
 
 
-class ProductionCluster(contextlib.ExitStack):
-    """The cluster of the production guide. A method that is named after a heading takes that section's blocks."""
+class Deployment(contextlib.ExitStack, abc.ABC):
+    """The servers of a production guide. A method that is named after a heading takes that section's blocks."""
+
+    SIZE: int
+    # The number of nodes that store each key.
+    COPIES: int
 
     def __init__(self, work: Path, tarball: Path, source: Path, machines: list[Machine] | None = None) -> None:
         super().__init__()
         self.work, self.tarball = work, tarball
-        self.machines = machines or [Machine(work, number) for number in range(1, 5)]
+        self.machines = machines or [Machine(work, number) for number in range(1, self.SIZE + 1)]
         self.first = self.machines[0]
         self.source = OldServers(work, source, range(11, 15))
         self.password_suffix = ""
@@ -317,32 +322,35 @@ class ProductionCluster(contextlib.ExitStack):
         with connected(machine.address, self.password()) as client:
             return client.text(*words)
 
+    @abc.abstractmethod
     def wait_until_healthy(self) -> None:
-        doctor = f"/opt/redstart/bin/redis-cli --cluster doctor {self.first.address}:{PORT}"
-        Shell(self.first).repeat(f"REDISCLI_AUTH={self.password()} {doctor}")
+        """Waits until the doctor expects a failover to succeed."""
+
+    def address_for_writes(self) -> str:
+        return self.first.address
 
     def verify(self, application: Application) -> None:
         self.wait_until_healthy()
-        wait_until("all acknowledged writes on two nodes", lambda: application.is_stored_on(self.machines, self.password()))
+        wait_until("all acknowledged writes", lambda: application.is_stored_on(self.machines, self.password(), self.COPIES))
 
     def prepare_the_machines(self, create_password: str) -> None:
         Shell(self.first).run(create_password)
 
     def install_on(self, machine: Machine, install: str) -> None:
         shutil.copy(self.tarball, machine.root / "root")
-        Shell(machine).run(install.replace(f"address={self.first.address}", f"address={machine.address}"))
+        Shell(machine).run(re.sub(r"address=\S+", f"address={machine.address}", install))
 
     def install_and_configure(self, install: str) -> None:
         for machine in self.machines:
             self.install_on(machine, install)
 
-    def create_the_cluster(self, create: str, doctor: str) -> None:
-        shell = Shell(self.first)
-        shell.run(create)
-        shell.repeat(doctor)
-
     def back_up(self, schedule: str) -> None:
         run_on_each(self.shells(), schedule)
+
+    def run_backup_job(self) -> None:
+        # Cron runs what follows the five time fields and the user.
+        run_cron_job = """env -i PATH=/usr/bin:/bin sh -c "$(cut -d ' ' -f 7- /etc/cron.d/redstart)" """
+        run_on_each(self.shells(), f"rm -rf /var/backups/redstart; {run_cron_job}; ls /var/backups/redstart/*/dump.rdb")
 
     def move_your_data(self, move: str, back_up: str) -> None:
         shell = Shell(self.first)
@@ -357,7 +365,7 @@ class ProductionCluster(contextlib.ExitStack):
             shell.finish()
         self.before_cutover.keys = self.application.keys.copy()
         self.password_suffix = "".join(re.findall(r"moved-[0-9a-f]+", shell.output())[-1:])
-        with self.application.running(self.first.address, self.password()):
+        with self.application.running(self.address_for_writes(), self.password()):
             run_on_each(self.shells(), back_up)
         self.verify(self.application)
 
@@ -365,6 +373,62 @@ class ProductionCluster(contextlib.ExitStack):
         Shell(self.first).run(stop, SOURCE_PASSWORD + self.password_suffix)
         for machine in self.source.machines:
             require(not is_listening(machine.address, PORT), f"the old server {machine.address} still runs")
+
+
+class ProductionCluster(Deployment):
+    """The cluster of docs/production.md."""
+
+    SIZE, COPIES = 4, 2
+
+    def wait_until_healthy(self) -> None:
+        doctor = f"/opt/redstart/bin/redis-cli --cluster doctor {self.first.address}:{PORT}"
+        Shell(self.first).repeat(f"REDISCLI_AUTH={self.password()} {doctor}")
+
+    def create_the_cluster(self, create: str, doctor: str) -> None:
+        shell = Shell(self.first)
+        shell.run(create)
+        shell.repeat(doctor)
+
+
+class SentinelGroup(Deployment):
+    """The servers and sentinels of docs/sentinel.md."""
+
+    SIZE, COPIES = 3, 3
+    GUIDE = (ROOT / "docs/sentinel.md").read_text()
+    CREATE_PASSWORD, INSTALL, DOCTOR = sections(GUIDE)["Install the group"]
+
+    def install_the_group(self) -> None:
+        self.prepare_the_machines(self.CREATE_PASSWORD)
+        self.install_and_configure(self.INSTALL)
+        self.wait_until_healthy()
+
+    def info(self, machine: Machine) -> dict[str, str]:
+        """Tries twice, because a sentinel closes all connections of a server whose role it changes."""
+        with contextlib.suppress(ConnectionError), connected(machine.address, self.password()) as client:
+            return client.fields("INFO")
+        with connected(machine.address, self.password()) as client:
+            return client.fields("INFO")
+
+    def wait_until_healthy(self) -> None:
+        def linked_replicas() -> int:
+            return sum(self.info(machine).get("master_link_status") == "up" for machine in self.machines)
+
+        wait_until("two replicas", lambda: linked_replicas() == 2)
+        for shell in self.shells():
+            shell.repeat(self.DOCTOR, "OK 3 usable Sentinels", "would succeed")
+
+    def master(self) -> Machine:
+        (master,) = (machine for machine in self.machines if self.info(machine)["role"] == "master")
+        return master
+
+    def address_for_writes(self) -> str:
+        return self.master().address
+
+    def wait_for_failover(self, old: Machine) -> Machine:
+        """Returns the new master. Does not connect to the old one, which may be unreachable."""
+        others = [machine for machine in self.machines if machine != old]
+        wait_until("a new master", lambda: any(self.info(machine)["role"] == "master" for machine in others))
+        return next(machine for machine in others if self.info(machine)["role"] == "master")
 
 
 def make_tarball(programs: Path, work: Path) -> Path:
