@@ -6,7 +6,8 @@ use std::thread;
 use nix::sys::signal::Signal;
 
 use super::fixture::*;
-use crate::harness::{Client, Reply, TEST_TIMEOUT, bulk, status, wait_until};
+use crate::fixtures::proxy::{Mode, Proxy};
+use crate::harness::{Client, Reply, TEST_TIMEOUT, TempDir, bulk, free_port, status, wait_until};
 
 /// Runs `fail_over` while a client increments a counter on the master. The new master must have each increment.
 #[track_caller]
@@ -76,10 +77,12 @@ fn master_whose_writes_are_paused_hands_over_at_once() {
 #[test]
 #[ignore = "slow"]
 fn master_that_is_stopped_after_an_unsuccessful_handover_is_replaced_when_it_exits() {
-    let mut group = Group::servers(1, "--shutdown-timeout 8").monitored(false, [NEVER; 3]);
-    let (mut master, mut replica) = (group.servers[0].client(), group.servers[1].client());
-    // The replica answers, but does not apply the replication stream.
-    assert_eq!(replica.call(&["CLIENT", "PAUSE", "10000", "WRITE"]), status("OK"));
+    let mut group = Group::servers(0, "--shutdown-timeout 8");
+    let link = Proxy::to(group.first);
+    group.servers.push(data_server(TempDir::new(), free_port(), &replicaof(link.port)));
+    let mut group = group.monitored(false, [NEVER; 3]);
+    let mut master = group.servers[0].client();
+    link.set(Mode::Stalled);
     assert_eq!(master.call(&["SET", "late", "1"]), status("OK"));
     manual_failover(&group.sentinels[0]);
     group.servers[0].signal(Signal::SIGTERM);
