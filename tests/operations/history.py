@@ -123,6 +123,15 @@ class Handover(NamedTuple):
     replica: Node
 
 
+class PlannedPromotion(NamedTuple):
+    """A SENTINEL FAILOVER that has promoted `replica`, although its sentinel has not seen `master` as down."""
+
+    requested: float
+    promoted: float
+    master: Node
+    replica: Node
+
+
 class Sync(NamedTuple):
     """A replica has connected to `master` at the time `start`."""
 
@@ -145,6 +154,7 @@ class History:
     exits: list[Exit] = field(default_factory=list)
     votes: list[Vote] = field(default_factory=list)
     handovers: list[Handover] = field(default_factory=list)
+    planned_promotions: list[PlannedPromotion] = field(default_factory=list)
     imports: list[Import] = field(default_factory=list)
     unfinished_syncs: list[Sync] = field(default_factory=list)
     # The times at which the administrator has sent SENTINEL FAILOVER or CLUSTER FAILOVER.

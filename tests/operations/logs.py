@@ -1,10 +1,11 @@
 """Reads the votes, the planned failovers and the full syncs from the logs of the servers."""
 
+import math
 import re
 import time
 from collections.abc import Iterator, Sequence
 
-from .history import Handover, Sync, Vote
+from .history import Handover, PlannedPromotion, Sync, Vote
 from .nodes import CLOCK_OFFSET_LINE, Node
 
 TIME = re.compile(r"\d+:\w (\d\d \w{3} \d{4} \d\d:\d\d:\d\d)\.(\d{3}) ")
@@ -49,6 +50,19 @@ def handovers(shard: Sequence[Node], since: float) -> list[Handover]:
             replicas = (node for moment, node in caught_up if paused <= moment <= paused + MANUAL_FAILOVER_SECONDS)
             found += [Handover(paused, master, replica) for replica in replicas]
     return found
+
+
+def planned_promotions(sentinel: Node, servers: Sequence[Node], since: float) -> Iterator[PlannedPromotion]:
+    by_host = {node.address.host: node for node in servers}
+    events = r"(user requested FAILOVER|[+-]sdown master|\+switch-master|-failover-abort|Sentinel ID is)"
+    promotion = r"\+promoted-slave slave \S+ (\S+) \d+ @ \S+ (\S+)"
+    requested, is_down = None, False
+    for moment, (event, *master) in _find(sentinel, f"{events}|{promotion}", -math.inf):
+        if master and requested is not None and requested >= since and {event, *master} <= by_host.keys():
+            yield PlannedPromotion(requested, moment, by_host[master[0]], by_host[event])
+        if event.endswith(("sdown master", "switch-master", "ID is")):
+            is_down = event.startswith("+sdown")
+        requested = moment if event == "user requested FAILOVER" and not is_down else None
 
 
 def unfinished_syncs(shard: Sequence[Node], since: float) -> list[Sync]:

@@ -211,7 +211,20 @@ class Loss:
             is_durable = is_durable or (not row and ending.kind is Kind.STOP)
         return None
 
+    def _was_handed_over(self, node: Node, time: float) -> bool:
+        """Returns true if SENTINEL FAILOVER has moved the role from the running master of the write to this server."""
+        return any(
+            (it.master, it.replica) == (self._server, node)
+            and it.requested <= time
+            and self._time <= it.promoted + REPLY_SECONDS
+            and self._has_kept_its_data(it.master, it.requested)
+            and not self._history.exits_of(it.master, it.requested, it.promoted)
+            for it in self._history.planned_promotions
+        )
+
     def _why_never_received(self, node: Node, time: float) -> Row | None:
+        if self._was_handed_over(node, time):
+            return None
         earlier = [it for it in self._shard.observations[node] if it.time <= time]
         # The promotion may have happened at any time before the next observation.
         last_as_replica = max((it.time for it in earlier if not it.is_master), default=math.inf)
