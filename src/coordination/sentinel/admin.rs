@@ -80,7 +80,7 @@ impl Sentinel {
             let from = master.server.address.clone();
             let promoted = Some(master.current_address().clone()).filter(|address| *address != from);
             let to = promoted.or_else(|| self.upstream_address(master));
-            let removed: Vec<_> = master.replicas.values().map(|replica| replica.server.address.clone()).collect();
+            let removed: Vec<_> = master.replicas.values().map(|it| (it.server.address.clone(), facts.now)).collect();
             self.reset_master(facts, *key);
             let master = self.masters.get_mut(key).expect("master exists");
             master.group_id = None;

@@ -30,8 +30,8 @@ const CHOICE_MS: i64 = 500;
 const RUNNING_CHOICE_MS: i64 = 2_000;
 /// REPLICAOF NO ONE is resent this long after its reply if the replica has not become a master.
 const REPEAT_MS: i64 = 2_000;
-const REPLICAS_LAG: &str = "the master is healthy and no suitable replica is connected to it and has caught up, so writes \
-                            would be lost. Try again, repair the replication link, or stop the master.";
+const REPLICAS_LAG: &str = "the master is healthy and no suitable replica is connected to it and has all its writes, so \
+                            writes would be lost. Try again, repair the replica or its link, or stop the master.";
 const MASTER_IS_SILENT: &str = "the master does not answer INFO, but is not down. Try again, or stop the master.";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -320,7 +320,7 @@ impl Sentinel {
     }
 
     fn replaces_running_master(&self, master: &Master, failover: &Failover) -> bool {
-        failover.is_forced() && !self.has_failed(&master.server, failover)
+        failover.is_forced() && !self.has_master_failed(master, failover)
     }
 
     /// Returns true if the failover must hold an election among the servers. A master that answers hands over instead.

@@ -19,7 +19,7 @@ use super::core::{Facts, Level, Purpose, Sentinel};
 use super::fail_point::FailPoint;
 use super::failover::{Failover, Protocol, State};
 use super::info::Info;
-use super::instance::{InstanceId, Key, Master, Role, Server};
+use super::instance::{InstanceId, Key, Master, Replica, Role, Server};
 use super::instance_link::PendingRequest;
 use super::recency::compare;
 use crate::recency::Recency;
@@ -30,11 +30,13 @@ const PAUSE_MAX_MS: i64 = 5_000;
 const TAKEOVER_MS: i64 = 500;
 /// With `min-replicas-to-ack`, an election replaces a handover that outlasts the master's pause by this time.
 const OVERDUE_MS: i64 = 1_000;
+/// For this long after a master has restarted without its data, the replicas' data counts as newer than its new writes.
+const RESCUE_MS: i64 = 60_000;
 
 #[derive(Clone, Debug)]
 pub(super) struct Handover {
     phase: Phase,
-    /// The replication id of the master and the target when this attempt began.
+    /// The target's replication id when this attempt began.
     replid: String,
     /// No further attempt begins after this time.
     pub(super) deadline: Millis,
@@ -82,7 +84,7 @@ impl Handover {
             && target.replid == self.replid
             && target.offset >= master.stream_offset;
         // A silent target may still execute a promotion, so only its own report shows that it is late.
-        let is_later_than = |ms: i64| seen.reported_ms > Some(ms);
+        let has_reported_after = |ms: i64| seen.reported_ms > Some(ms);
         match self.phase {
             _ if !has_stepped_down && !master.is_handing_over => Next::End,
             Phase::Restoring => Next::Enter(Phase::Restoring),
@@ -90,16 +92,16 @@ impl Handover {
             // The master may be unable to log in to the target. A Redis master may also wait for a second although the
             // target has caught up, because it does not ask for the target's offset.
             Phase::Requesting
-                if (has_stepped_down || has_caught_up) && is_later_than(TAKEOVER_MS.min(seen.pause_ms / 2)) =>
+                if (has_stepped_down || has_caught_up) && has_reported_after(TAKEOVER_MS.min(seen.pause_ms / 2)) =>
             {
                 Next::Enter(Phase::Demoting)
             }
             Phase::Demoting if has_stepped_down && has_caught_up => Next::Enter(Phase::Promoting),
             // A demoted master accepts no new replication link.
-            Phase::Demoting if seen.waited_ms > seen.pause_ms || is_later_than(0) && is_detached(target) => {
+            Phase::Demoting if seen.waited_ms > seen.pause_ms || has_reported_after(0) && is_detached(target) => {
                 Next::Enter(Phase::Restoring)
             }
-            Phase::Promoting if is_later_than(seen.pause_ms) => Next::Enter(Phase::Restoring),
+            Phase::Promoting if has_reported_after(seen.pause_ms) => Next::Enter(Phase::Restoring),
             _ => Next::Wait,
         }
     }
@@ -131,18 +133,29 @@ fn pause_ms(master: &Master) -> i64 {
 impl Sentinel {
     /// Returns true if a server is down, or has refused a connection or reported a load during the failover. A server
     /// that is merely silent may be running a slow command.
-    pub(super) fn has_failed(&self, server: &Server, failover: &Failover) -> bool {
+    fn has_failed(&self, server: &Server, failover: &Failover) -> bool {
         let start = Some(failover.started);
         server.down_since.is_some()
             || self.instance_links[&server.instance_link].refused_at >= start
             || server.info.is_loading && server.info_at >= start
     }
 
+    /// Returns true if the master has failed. That includes a recent restart without its data, until a replica has copied
+    /// that state: a handover would wait for just that copy.
+    pub(super) fn has_master_failed(&self, master: &Master, failover: &Failover) -> bool {
+        let is_recent = |at: Millis| failover.started.since(at) < RESCUE_MS;
+        let has_copied = |replica: &Replica| replica.server.info.replid == master.server.info.replid;
+        self.has_failed(&master.server, failover)
+            || master.server.emptied_at.is_some_and(is_recent) && !master.replicas.values().any(has_copied)
+    }
+
     /// Returns true if a replica can replace a running master without a loss.
     pub(super) fn may_succeed_running_master(&self, master: &Master, replica: &Server) -> bool {
         let (own, info) = (&master.server.info, &replica.info);
+        // Redis before 4.0 reports no replication id.
+        let has_same_stream = info.replid == own.replid || own.replid.is_empty();
         match master.server.role {
-            Role::Master => info.is_link_up && info.replid == own.replid && !info.has_skipped && !own.is_handing_over,
+            Role::Master => info.is_link_up && has_same_stream && !info.has_skipped && !own.is_handing_over,
             Role::Replica => self.is_successor(master, replica) || compare(own, info) == Recency::Older,
         }
     }
@@ -163,7 +176,7 @@ impl Sentinel {
             Protocol::Handover(earlier) => (Phase::Demoting, earlier.deadline),
             _ => (Phase::Requesting, facts.now.plus(pause_ms(master))),
         };
-        let handover = Handover { phase, replid: master.server.info.replid.clone(), deadline };
+        let handover = Handover { phase, replid: master.replicas[&target].server.info.replid.clone(), deadline };
         self.enter_phase(facts, key, failover, target, handover);
     }
 
@@ -270,7 +283,7 @@ impl Sentinel {
     /// Ends a handover that the master's INFO cannot advance.
     pub(super) fn check_handover(&mut self, facts: &Facts, key: Key, failover: &Failover) {
         let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
-        let has_failed = self.has_failed(&master.server, failover)
+        let has_failed = self.has_master_failed(master, failover)
             || waited > OVERDUE_MS && self.fails_at(FailPoint::PromotesBesideSilentMaster);
         if master.is_ack_group() {
             let is_stuck =

@@ -74,6 +74,8 @@ pub struct Server {
     /// The role that the server reports, or the expected role until its first INFO reply.
     pub(super) role: Role,
     pub(super) role_since: Millis,
+    /// When the server restarted with less than half of its keys, if its last restart was of that kind.
+    pub(super) emptied_at: Option<Millis>,
     /// When the server began to replicate from its current master.
     pub(super) followed_since: Millis,
 }
@@ -95,6 +97,7 @@ impl Server {
             advice: None,
             role,
             role_since: now,
+            emptied_at: None,
             followed_since: now,
         }
     }
@@ -177,8 +180,8 @@ pub struct Master {
     pub(super) health: Health,
     pub(super) grants: Grants,
     pub(super) replicas: BTreeMap<Key, Replica>,
-    /// The replicas that SENTINEL RESET has removed, until the master's next INFO.
-    pub(super) removed_by_reset: Vec<Address>,
+    /// The replicas that a recent SENTINEL RESET has removed, each with the time of that command.
+    pub(super) removed_by_reset: Vec<(Address, Millis)>,
     pub(super) peers: BTreeMap<Key, Peer>,
 }
 

@@ -36,6 +36,10 @@ impl Sentinel {
             && master.replicas.values().any(is_eligible)
     }
 
+    fn follows_itself(&self, server: &Server) -> bool {
+        server.info.master.as_ref().is_some_and(|(host, port)| self.matches_address(host, *port, &server.address))
+    }
+
     /// Returns true if the monitored master has for a while been a replica of itself or of one of its replicas, and none of
     /// these servers reports the master role.
     pub(super) fn has_no_leader(&self, facts: &Facts, master: &Master) -> bool {
@@ -46,8 +50,7 @@ impl Sentinel {
         let is_master = |replica: &Replica| replica.server.role == Role::Master && replica.server.down_since.is_none();
         facts.now.since(server.followed_since) > self.times.publish_period * 4
             && !master.replicas.values().any(is_master)
-            && (self.matches_address(host, *port, &server.address)
-                || self.replicates_from_replica(master, server, host, *port))
+            && (self.follows_itself(server) || self.replicates_from_replica(master, server, host, *port))
     }
 
     /// Returns true if the monitored master and all its replicas report the replica role, and a replica may have newer
@@ -69,7 +72,9 @@ impl Sentinel {
     pub(super) fn restore_master_role(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
         let is_better = |replica: &Replica| seems_newer(&replica.server.info, &master.server.info);
-        let has_newest_data = master.server.info.keys > 0 && !master.replicas.values().any(is_better);
+        // A master without keys may have lost them, unless a sentinel has demoted it for a handover.
+        let has_its_data = master.server.info.keys > 0 || self.follows_itself(&master.server);
+        let has_newest_data = has_its_data && !master.replicas.values().any(is_better);
         // Wait after voting for a failover: the master may have the newest data only because it has just synchronized
         // with the replica that another sentinel is promoting.
         let has_voted = master.backoff.as_ref().is_some_and(|backoff| facts.now < backoff.until);

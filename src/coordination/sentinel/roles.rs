@@ -16,6 +16,8 @@ use super::instance_link::{Certainty, PendingRequest};
 
 /// The minimum interval between two attempts to reconfigure the same server.
 const RETRY_MS: i64 = 900;
+/// For this long after SENTINEL RESET, a removed replica still counts as a member if the master follows it.
+const RECALL_MS: i64 = 60_000;
 
 impl Sentinel {
     pub(super) fn on_info(&mut self, facts: &Facts, instance: InstanceId, text: &[u8], certainty: Certainty) {
@@ -29,6 +31,9 @@ impl Sentinel {
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
         let old = &server.info;
         info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
+        if is_restarted {
+            server.emptied_at = (!info.is_loading && info.keys < old.keys.div_ceil(2)).then_some(facts.now);
+        }
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }
@@ -50,6 +55,7 @@ impl Sentinel {
         }
         if let InstanceId::Master(key) = instance {
             let master = self.masters.get_mut(&key).expect("master exists");
+            master.removed_by_reset.retain(|(_, at)| facts.now.since(*at) < RECALL_MS);
             if is_restarted && master.config.reboot_down_after != 0 {
                 master.rebooted_at = Some(facts.now);
             }
@@ -97,13 +103,12 @@ impl Sentinel {
         }
     }
 
-    /// Monitors a server that SENTINEL RESET has removed again, if the master's first INFO names it as its own master. A
-    /// replica does not list the other members, so the sentinel could not find that server otherwise.
+    /// Monitors a server that SENTINEL RESET has just removed again, if the master has become its replica. A replica does
+    /// not list the other members, so the sentinel could not find that server otherwise.
     fn recall_upstream(&mut self, facts: &Facts, key: Key) {
-        let master = self.masters.get_mut(&key).expect("master exists");
-        let removed = std::mem::take(&mut master.removed_by_reset);
+        let master = &self.masters[&key];
         if let Some((host, port)) = master.server.info.master.clone()
-            && removed.iter().any(|address| self.matches_address(&host, port, address))
+            && master.removed_by_reset.iter().any(|(address, _)| self.matches_address(&host, port, address))
         {
             self.learn_replicas(facts, key, vec![(host, port)]);
         }

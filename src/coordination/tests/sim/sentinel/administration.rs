@@ -284,7 +284,7 @@ fn different_timeouts_do_not_pause_writes() {
 
 #[test]
 #[ignore = "slow"]
-fn manual_failover_replaces_a_restarted_master_while_it_loads_or_once_it_is_stopped() {
+fn manual_failover_keeps_data_if_master_restarted_with_less_or_is_loading() {
     for seed in seeds(12) {
         let mut world = group(seed, LONG);
         let kept = world.servers[1].writes.clone();
@@ -296,13 +296,6 @@ fn manual_failover_replaces_a_restarted_master_while_it_loads_or_once_it_is_stop
         world.start(0);
         world.run(1_500);
         failover(&mut world, 0);
-        if seed % 3 != 2 {
-            // The master has acknowledged new writes, so only the administrator may give them up.
-            world.run(11_000);
-            assert!(world.advertised_master(0) == Some(0) && world.sentinels[0].has_logged("or stop the master"));
-            world.kill(0);
-            failover(&mut world, 0);
-        }
         world.until("a new master", 1_000, |world| world.advertised_master(0) != Some(0));
         assert!(world.servers[world.advertised_master(0).unwrap()].writes.starts_with(&kept));
     }
@@ -327,19 +320,33 @@ fn manual_failover_does_not_promote_a_restarted_replica_with_more_keys() {
     }
 }
 
-#[test]
-fn manual_failover_keeps_the_writes_of_a_master_that_started_empty_long_before_its_replica() {
-    let mut world = World::formed(2, 3, 1);
-    let since = world.now + 1;
+/// Starts the master empty and its replica `ms` later, and runs SENTINEL FAILOVER before that replica has synced.
+fn fail_over_after_empty_start(world: &mut World, ms: i64) {
     world.servers[0].is_persistent = false;
     world.servers[1].writes.extend(1_000_000..1_010_000);
     [0, 1].into_iter().for_each(|server| world.kill(server));
     world.cuts.extend([(0, 1), (1, 0)]);
     world.start(0);
-    world.run(20 * DOWN_AFTER);
+    world.run(ms);
     world.start(1);
     world.run(1_500);
-    failover(&mut world, 0);
+    failover(world, 0);
+}
+
+#[test]
+fn manual_failover_promotes_a_replica_that_returns_long_after_its_empty_master() {
+    let mut world = World::formed(2, 3, 1);
+    let kept = world.servers[1].writes.clone();
+    fail_over_after_empty_start(&mut world, 20 * DOWN_AFTER);
+    world.until("a new master", 1_000, |world| world.advertised_master(0) == Some(1));
+    assert!(world.servers[1].writes.starts_with(&kept));
+}
+
+#[test]
+fn manual_failover_keeps_the_writes_of_a_master_that_started_empty_over_a_minute_ago() {
+    let mut world = World::formed(2, 3, 1);
+    let since = world.now + 1;
+    fail_over_after_empty_start(&mut world, 61_000);
     world.run(11_000);
     assert_eq!((world.advertised_master(0), lost_writes(&world, since)), (Some(0), 0));
 }

@@ -122,16 +122,20 @@ fn other_sentinels_restore_a_master_whose_sentinel_stops_after_the_demotion() {
 
 #[test]
 fn repeated_reset_follows_a_switch_by_hand() {
-    for resets in [1, 2] {
+    let reset = |world: &mut World| {
+        (0..3).for_each(|sentinel| _ = world.apply(sentinel, |core, facts| core.reset(facts, NAME.as_bytes())));
+        world.run(4_000);
+    };
+    for (is_early, resets) in [(false, 1), (false, 2), (true, 1)] {
         let mut world = group(0, "5000");
         world.ledger.shared.insert(0);
         let (now, clock) = (world.now, world.clock(1));
         world.servers[1].promote(clock, &mut world.rng);
-        [0, 2].into_iter().for_each(|server| world.servers[server].follow(1, now, clock));
-        for _ in 0..resets {
-            (0..3).for_each(|sentinel| _ = world.apply(sentinel, |core, facts| core.reset(facts, NAME.as_bytes())));
-            world.run(4_000);
+        if is_early {
+            reset(&mut world);
         }
+        [0, 2].into_iter().for_each(|server| world.servers[server].follow(1, now, clock));
+        (0..resets).for_each(|_| reset(&mut world));
         world.until("all agree", 10_000, World::is_converged);
         assert_eq!(world.advertised_master(0), Some(1));
     }
