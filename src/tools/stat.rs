@@ -207,8 +207,7 @@ fn watch(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let (mut next, mut printed) = (Instant::now(), 0);
     loop {
         out.flush()?;
-        // Do not catch up on missed intervals, for example after the machine was suspended.
-        next = (next + interval).max(Instant::now());
+        next = fleet.next_round(next, interval);
         thread::sleep(next.saturating_duration_since(Instant::now()));
         fleet.poll(POLL_TIMEOUT);
         serve::publish(&mut web, &mut dashboard, &fleet)?;

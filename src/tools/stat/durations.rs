@@ -4,11 +4,15 @@
 //! is not included.
 //!
 //! Invariants: the server reports only power-of-two buckets, so a percentile is the upper bound of its bucket and the
-//! true value may be as low as half of it. The commands that redis-stat itself sends are excluded.
+//! true value may be as low as half of it. The last bucket also counts all longer calls, so it has no upper bound. The
+//! commands that redis-stat itself sends are excluded.
 
 use std::collections::BTreeMap;
 
 use redstart_base::resp::reader::Element;
+
+/// The server records every longer call as if it had taken this many microseconds.
+pub const RECORDED_MAX_US: u64 = 1_000_000;
 
 /// A histogram for each command, mapping a bucket's upper bound in microseconds to its number of calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,6 +74,21 @@ impl Durations {
         Durations(self.0.iter().map(of).collect())
     }
 
+    /// Gives the calls in the last bucket their mean duration, if that exceeds the bucket's nominal bound. `total_us`
+    /// returns the time of all calls of a command, from which the time of the shorter calls is subtracted.
+    pub fn with_long_calls(mut self, total_us: impl Fn(&str) -> Option<f64>) -> Durations {
+        for (name, buckets) in &mut self.0 {
+            let Some((&bound, &calls)) = buckets.range(RECORDED_MAX_US..).next_back() else { continue };
+            let shorter: f64 = buckets.range(..bound).map(|(upto, calls)| *upto as f64 * *calls as f64).sum();
+            let mean = total_us(name).filter(|_| calls > 0).map(|total| ((total - shorter) / calls as f64) as u64);
+            if let Some(mean) = mean.filter(|mean| *mean > bound) {
+                buckets.remove(&bound);
+                buckets.insert(mean, calls);
+            }
+        }
+        self
+    }
+
     /// Returns the time in microseconds within which `percent` percent of the calls finished, or `None` if there were
     /// no calls.
     pub fn percentile(&self, percent: f64) -> Option<u64> {
@@ -129,6 +148,13 @@ mod tests {
         assert_eq!(percentiles, [2, 16, 16, 8454, 8454]);
         assert_eq!(since.slowest(), Some(("get", 8454)));
         assert_eq!(now.since(&now).percentile(99.0), None);
+    }
+
+    #[test]
+    fn calls_beyond_the_last_bucket_get_their_real_duration() {
+        let all = reply(&[("eval", &[(1000, 100), (1_073_741, 102)])]);
+        let longest = |total_us| all.clone().with_long_calls(|_| total_us).percentile(100.0).unwrap();
+        assert_eq!([Some(5.1e6), Some(1.5e6), None].map(longest), [2_500_000, 1_073_741, 1_073_741]);
     }
 
     #[test]

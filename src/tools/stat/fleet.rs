@@ -15,6 +15,8 @@ use crate::connection::{Endpoint, Server};
 
 /// How long to wait for a server that did not answer in the previous sampling round.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(100);
+/// If a wait ends this long after its time limit, redis-stat itself was not running.
+const OVERSLEEP_MIN: Duration = Duration::from_millis(500);
 
 pub struct Member {
     pub name: String,
@@ -25,8 +27,11 @@ pub struct Member {
     /// The time at which the pending sample was requested, or `None` if no request is pending.
     requested_at: Option<Instant>,
     pub now: Option<Sample>,
-    /// The previous sample, if it came from the same server process.
+    /// The sample of the last earlier round in which the server answered, if it came from the same process. The
+    /// intervals of consecutive rounds therefore leave nothing out, not even a command that delayed an answer.
     pub before: Option<Sample>,
+    /// Whether a round has ended with `now` as the current sample.
+    is_reported: bool,
     /// Why sampling fails, and since when.
     pub error: Option<(String, Instant)>,
 }
@@ -46,6 +51,11 @@ impl Member {
         self.now.as_ref().is_some_and(|sample| sample.info.text("sentinel_masters").is_some())
     }
 
+    /// Returns true if the latest sample is the first of its server process.
+    pub fn is_new_process(&self) -> bool {
+        self.current().is_some() && self.before.is_none()
+    }
+
     /// Returns a separate connection for additional commands.
     pub fn new_connection(&self) -> Connection {
         Connection::new(self.server.clone())
@@ -55,11 +65,13 @@ impl Member {
         self.requested_at = None;
         match result {
             Ok(mut sample) => {
-                let same = |before: &Sample| before.info.text("run_id") == sample.info.text("run_id");
-                self.before = self.now.take().filter(|before| self.error.is_none() && same(before));
-                if let Some(before) = self.before.as_mut().filter(|b| b.info.text("role") == sample.info.text("role")) {
-                    sample.pending = std::mem::take(&mut before.pending);
-                }
+                let same = |field, other: &Sample| other.info.text(field) == sample.info.text(field);
+                let mut previous = self.now.take();
+                let continued = previous.as_mut().filter(|it| same("run_id", it) && same("role", it));
+                let pending = continued.map(|previous| std::mem::take(&mut previous.pending));
+                let before = if std::mem::take(&mut self.is_reported) { previous } else { self.before.take() };
+                self.before = before.filter(|before| same("run_id", before));
+                sample.pending = pending.unwrap_or_default();
                 sample.pending.record(sample.at, super::lag::offsets(&sample.info));
                 if let Some(own) = sample.cluster.as_ref().and_then(Cluster::myself) {
                     self.id = Some(own.id.clone());
@@ -120,6 +132,7 @@ impl Fleet {
             requested_at: None,
             now: None,
             before: None,
+            is_reported: false,
             error: None,
         });
     }
@@ -131,7 +144,7 @@ impl Fleet {
         discovered.into_iter().for_each(|server| self.add(server, None));
         let mut from = 0;
         while from < self.members.len() {
-            self.poll_round(from, Instant::now() + limit);
+            self.poll_round(from, limit);
             from = self.members.len();
             if self.discovers_nodes {
                 self.add_discovered_nodes();
@@ -140,6 +153,16 @@ impl Fleet {
         if self.discovers_nodes {
             self.remove_departed_nodes();
         }
+        self.members.iter_mut().for_each(|member| member.is_reported |= member.error.is_none());
+    }
+
+    /// Returns when to sample next, if the last round was due at `due`.
+    ///
+    /// Missed rounds are skipped, and a late sample postpones the next one. Over a very short interval, the commands
+    /// of redis-stat itself would appear as a spike.
+    pub fn next_round(&self, due: Instant, interval: Duration) -> Instant {
+        let sampled = self.members.iter().filter_map(|member| Some(member.now.as_ref()?.at + interval * 3 / 4));
+        sampled.fold((due + interval).max(Instant::now()), Instant::max)
     }
 
     /// Tests in parallel whether writes are paused (CLIENT PAUSE) on each master whose INFO lacks `paused_actions`.
@@ -157,7 +180,7 @@ impl Fleet {
 
     /// Samples the monitored servers from index `from` on. Does not wait for a server that has not answered an earlier
     /// request.
-    fn poll_round(&mut self, from: usize, end: Instant) {
+    fn poll_round(&mut self, from: usize, limit: Duration) {
         while let Ok((name, result)) = self.results.1.try_recv() {
             self.record(&name, result);
         }
@@ -167,6 +190,7 @@ impl Fleet {
                 member.requested_at = Some(Instant::now());
             }
         }
+        let (mut waits_from, mut was_paused) = (begun, false);
         loop {
             let waited = || {
                 self.members
@@ -176,12 +200,18 @@ impl Fleet {
             let until = match waited().next() {
                 None => break,
                 // Wait only briefly for servers that were already unreachable.
-                Some(_) if waited().all(|member| member.error.is_some()) => end.min(begun + UNREACHABLE_TIMEOUT),
-                Some(_) => end,
+                Some(_) if waited().all(|member| member.error.is_some()) => waits_from + limit.min(UNREACHABLE_TIMEOUT),
+                Some(_) => waits_from + limit,
             };
             let rest = until.saturating_duration_since(Instant::now());
-            let Ok((name, result)) = self.results.1.recv_timeout(rest) else { break };
-            self.record(&name, result);
+            match self.results.1.recv_timeout(rest) {
+                Ok((name, result)) => self.record(&name, result),
+                // The sampling threads were paused too, so the servers get their time again.
+                Err(_) if !was_paused && until.elapsed() > OVERSLEEP_MIN => {
+                    (waits_from, was_paused) = (Instant::now(), true);
+                }
+                Err(_) => break,
+            }
         }
         for member in self.members[from..].iter_mut().filter(|member| member.requested_at.is_some()) {
             // Keep an earlier error, which is probably still the cause.
@@ -286,6 +316,23 @@ mod tests {
             good.current().is_some() && good.before.is_some() && reports(other, "has no redis_version")
         };
         assert!((0..200).any(is_sampled));
+    }
+
+    #[test]
+    fn interval_begins_at_the_last_reported_sample_of_the_process() {
+        let mut fleet = Fleet::new(vec![Server::new(None)], false, SampleOptions::default());
+        let member = &mut fleet.members[0];
+        let record = |member: &mut Member, text: &str| {
+            let [sample, _] = super::super::metrics::tests::two_samples(text, "");
+            member.record(Ok(sample));
+            member.before.as_ref().and_then(|before| before.info.number("n"))
+        };
+        assert_eq!(record(member, "run_id:a n:1"), None);
+        member.is_reported = true;
+        member.set_error("no answer".to_owned());
+        // The late answer and the next sample arrive in the same round.
+        assert_eq!([record(member, "run_id:a n:2"), record(member, "run_id:a n:3")], [Some(1.0); 2]);
+        assert_eq!(record(member, "run_id:b n:4"), None);
     }
 
     /// Sets a monitored server's node id and the cluster nodes that it knows. If `nodes` is `None`, marks it

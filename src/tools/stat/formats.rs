@@ -75,6 +75,9 @@ pub fn json(member: &Member, seconds: f64) -> String {
     if slow.len() > 0 {
         object["slow"] = slow.collect();
     }
+    if let Some(why) = member.current().and_then(|now| now.probes.slow_log_error.as_deref()) {
+        object["slow_error"] = why.into();
+    }
     let verdicts = current_problems(member).into_iter().map(|verdict| {
         json!({ "level": verdict.level.word().to_ascii_lowercase(), "what": verdict.problem, "remedy": verdict.remedy })
     });

@@ -9,6 +9,9 @@ use super::durations::{Durations, is_monitoring_command};
 use super::info::{Info, part_number};
 use super::sample::Sample;
 
+/// By how many seconds rounding and delays may make a server's uptime grow more than the time between two samples.
+const UPTIME_TOLERANCE_S: f64 = 3.0;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value {
     Known(f64),
@@ -65,9 +68,12 @@ impl SamplePair<'_> {
         (delta >= 0.0).then_some(delta)
     }
 
+    /// Returns the length of the interval, or `None` if the server has seen much more time pass. The local monotonic
+    /// clock stops while the machine is suspended, but the counters of a remote server keep growing.
     pub fn seconds(&self) -> Option<f64> {
         let passed = self.now.at.duration_since(self.before?.at).as_secs_f64();
-        (passed > 0.0).then_some(passed)
+        let agrees = self.delta("uptime_in_seconds").is_none_or(|uptime| uptime <= passed + UPTIME_TOLERANCE_S);
+        (passed > 0.0 && agrees).then_some(passed)
     }
 
     pub fn rate(&self, field: &str) -> Option<f64> {
@@ -77,7 +83,9 @@ impl SamplePair<'_> {
     /// Returns the durations of the commands that ran in the interval.
     pub fn durations(&self) -> Option<Durations> {
         let (Ok(now), Ok(before)) = (&self.now.durations, &self.before?.durations) else { return None };
-        Some(now.since(before))
+        let total_us =
+            |name: &str| self.commands()?.iter().find(|it| it.name.eq_ignore_ascii_case(name)).map(|it| it.us);
+        Some(now.since(before).with_long_calls(total_us))
     }
 
     pub fn percentile(&self, percent: f64) -> Value {
@@ -307,6 +315,15 @@ pub mod tests {
 
     fn value(name: &str, [before, now]: &[Sample; 2]) -> Value {
         Metric::from_name(name).unwrap().of(&SamplePair { now, before: Some(before) })
+    }
+
+    #[test]
+    fn rates_are_unknown_after_this_machine_was_suspended() {
+        let rate = |uptime: u32| {
+            let now = format!("uptime_in_seconds:{uptime} total_commands_processed:100");
+            value("cmd/s", &two_samples("uptime_in_seconds:10 total_commands_processed:0", &now))
+        };
+        assert_eq!([13, 3600].map(rate), [Value::Known(50.0), Value::Unknown]);
     }
 
     #[test]

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use redstart_base::resp::reader::Element;
 use redstart_store::metrics::Details;
 
-use super::durations::Durations;
+use super::durations::{Durations, RECORDED_MAX_US};
 use super::info::Info;
 use super::lag::{self, PendingOffsets};
-use super::printable::printable;
+use super::printable::{logged_argument, printable};
 use super::prometheus::details;
 use crate::cli::cluster::nodes::NodeInfo;
 use crate::connection::{Endpoint, Server, Session, elements, reason};
@@ -62,6 +62,8 @@ pub struct Probes {
     pub writes_paused: bool,
     /// The ids of the nodes that vote in a failover, from CLUSTER VOTERS (Redstart).
     pub voters: Option<Vec<String>>,
+    /// Why the slow log could not be read.
+    pub slow_log_error: Option<String>,
 }
 
 /// A slow log entry. Its strings come from clients and are untrusted.
@@ -116,6 +118,15 @@ impl Cluster {
     }
 }
 
+/// The parts of a sample from which rates and durations are computed.
+struct Counters {
+    at: Instant,
+    info: Info,
+    durations: Result<Durations, String>,
+    /// The longest time that one of the replies took.
+    longest_wait: Duration,
+}
+
 /// A connection that reconnects on demand.
 pub struct Connection {
     server: Server,
@@ -145,7 +156,9 @@ impl Connection {
         result
     }
 
-    fn try_sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
+    /// Queries INFO and LATENCY HISTOGRAM.
+    fn counters(&mut self) -> Result<Counters, String> {
+        let begun = Instant::now();
         let info = Info::parse(&string_reply(&self.call(&[b"INFO", b"all"])?)?);
         if info.text("redis_version").is_none() {
             return Err(
@@ -161,13 +174,23 @@ impl Connection {
         // this connection.
         self.durations_error =
             durations.as_ref().err().filter(|why| why.starts_with("ERR") || why.starts_with("NOPERM")).cloned();
+        Ok(Counters { at, info, durations, longest_wait: at.elapsed().max(at - begun) })
+    }
+
+    fn try_sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
+        let mut counters = self.counters()?;
+        // After a long wait, the replies may describe different moments, and neither need describe the moment `at`.
+        if counters.longest_wait > Duration::from_micros(RECORDED_MAX_US) {
+            counters = self.counters()?;
+        }
+        let Counters { at, info, durations, .. } = counters;
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
-        let slow = if options.for_page {
-            slow_entries(&details::call(self, ["SLOWLOG", "GET"], Some("8"))?)
-        } else {
-            Vec::new()
-        };
         let mut probes = self.probes(&info)?;
+        let mut slow = Vec::new();
+        if options.for_page && info.text("sentinel_masters").is_none() {
+            let reply = details::call(self, ["SLOWLOG", "GET"], Some("8"))?;
+            (slow, probes.slow_log_error) = (slow_entries(&reply), slow_log_error(&reply));
+        }
         if options.for_page && cluster.as_ref().is_some_and(|cluster| cluster.info.text("cluster_voters").is_some()) {
             probes.voters = self.voters()?;
         }
@@ -356,6 +379,15 @@ fn parse_node(line: &str, queried: &Server) -> Option<Node> {
     Some(Node { id: node.id, address, flags, master: node.master, epoch: node.epoch, slots, ranges })
 }
 
+/// Returns why `reply` is not a slow log. The reply is empty if the server has rejected the command for good.
+fn slow_log_error(reply: &[u8]) -> Option<String> {
+    match reply.first() {
+        Some(b'*') => None,
+        Some(_) => Some(format!("the server replied: {}", string_reply(reply).err().unwrap_or_default())),
+        None => Some("SLOWLOG GET is denied or disabled".to_owned()),
+    }
+}
+
 /// Parses the reply of SLOWLOG GET. Before Redis 4.0 the entries have no client.
 fn slow_entries(reply: &[u8]) -> Vec<SlowlogEntry> {
     let all = elements(reply);
@@ -371,9 +403,12 @@ fn slow_entries(reply: &[u8]) -> Vec<SlowlogEntry> {
     {
         let Some((words, remaining)) = rest[5..].split_at_checked(args) else { break };
         let Some((client, remaining)) = remaining.split_at_checked(parts.saturating_sub(4)) else { break };
-        let shown = |word: &Element<'_>| if let Element::Bulk(bytes) = word { Some(printable(bytes)) } else { None };
-        let command = words.iter().filter_map(shown).collect::<Vec<_>>().join(" ");
-        let client = client.iter().filter_map(bulk_text).filter(|text| !text.is_empty()).collect::<Vec<_>>().join(" ");
+        let joined = |parts: &[Element<'_>], show: fn(&[u8]) -> String| {
+            let shown = |part: &Element<'_>| if let Element::Bulk(bytes) = part { Some(show(bytes)) } else { None };
+            parts.iter().filter_map(shown).collect::<Vec<_>>().join(" ").trim_end().to_owned()
+        };
+        let command = joined(words, logged_argument);
+        let client = joined(client, |text| if text.is_empty() { String::new() } else { printable(text) });
         found.push(SlowlogEntry { id, unix_s, us, command, client });
         rest = remaining;
     }
