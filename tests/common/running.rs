@@ -5,6 +5,9 @@
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 use super::{TEST_TIMEOUT, TempDir, poll_until};
 
 /// Exit code and captured output of a finished process.
@@ -38,6 +41,10 @@ impl RunningProcess {
 
     pub fn error(&self) -> String {
         self.dir.read("error")
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill(Pid::from_raw(self.child.id() as i32), signal).unwrap();
     }
 
     #[track_caller]

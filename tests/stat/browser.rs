@@ -86,6 +86,11 @@ impl Browser {
         self.call("Page.navigate", json!({ "url": url }));
     }
 
+    pub fn set_width(&mut self, width: u32) {
+        let metrics = json!({ "width": width, "height": 2000, "deviceScaleFactor": 1, "mobile": false });
+        self.call("Emulation.setDeviceMetricsOverride", metrics);
+    }
+
     /// Returns the value of a JavaScript expression, or null if it throws an exception.
     pub fn eval(&mut self, expression: &str) -> Value {
         self.call("Runtime.evaluate", json!({ "expression": expression, "returnByValue": true }))["result"]["value"]

@@ -46,7 +46,7 @@ impl Dashboard {
     }
 }
 
-fn address(server: &Server) -> String {
+pub fn address(server: &Server) -> String {
     format!("127.0.0.1:{}", server.port)
 }
 

@@ -28,7 +28,7 @@ pub fn start_cluster() -> Vec<Server> {
     nodes
 }
 
-fn set_node_timeout(nodes: &[Server], ms: &str) {
+pub fn set_node_timeout(nodes: &[Server], ms: &str) {
     for node in nodes {
         assert_eq!(node.client().call(&["CONFIG", "SET", "cluster-node-timeout", ms]).text(), "OK");
     }
@@ -151,7 +151,7 @@ fn page_counts_replicated_writes_once_and_merges_snapshots() {
     wait_until("equal numbers of calls", || {
         let table = browser.text("#commands");
         let calls = |name| table.split(' ').skip_while(|word| *word != name).nth(1);
-        // A late sample empties the table, so the commands may have to be sent again.
+        // Commands before the first sample are not counted, so they may have to be sent again.
         if calls("WAIT").is_none() {
             for command in [&["MULTI"][..], &["INCR", "key"], &["GET", "key"], &["EXEC"], &["WAIT", "1", "0"]] {
                 client.call(command);

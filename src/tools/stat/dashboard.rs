@@ -19,6 +19,7 @@ mod workers;
 
 use std::time::Duration;
 
+use redstart_os::sys::clock::wall_us;
 use serde_json::{Value, json};
 
 use super::fleet::{Fleet, Member};
@@ -38,6 +39,8 @@ const OUTAGE_GRACE: Duration = Duration::from_secs(30);
 
 pub struct Dashboard {
     interval: Duration,
+    /// Tells an open page that redis-stat has restarted, so that the page discards its history.
+    run_id: String,
     /// The Unix time of the last update, in milliseconds.
     updated_ms: u64,
     /// The sentinels that `--sentinel` names.
@@ -82,6 +85,7 @@ impl Dashboard {
     pub fn new(options: &Options, interval: Duration) -> Dashboard {
         Dashboard {
             interval,
+            run_id: format!("{}-{}", std::process::id(), wall_us()),
             updated_ms: 0,
             named_sentinels: options.sentinels.clone(),
             sentinels: Workers::new(),
@@ -103,6 +107,7 @@ impl Dashboard {
         self.timeline.observe(time, &fleet.members, &groups);
         self.commands.observe(&fleet.members);
         let overview = json!({
+            "run_id": self.run_id,
             "time": time,
             "interval": self.interval.as_secs_f64(),
             "series": SERIES.iter().map(|(name, _)| *name).collect::<Vec<_>>(),
@@ -110,10 +115,11 @@ impl Dashboard {
             "groups": groups.iter().map(Group::json).collect::<Vec<_>>(),
             "events": self.timeline.json(),
             "commands": self.commands.json(),
+            "commands_seconds": self.commands.seconds(),
             "hot_keys": self.hot_keys.as_ref().map(|workers| by_server(workers.reports())),
             "big_keys": self.big_keys.as_ref().map(|workers| by_server(workers.reports())),
         });
-        Snapshot { overview: overview.to_string(), round: Round::new(self.updated_ms, &fleet.members) }
+        Snapshot { overview: overview.to_string(), round: Round::new(self.updated_ms, &fleet.members, &groups) }
     }
 
     /// Starts and stops the background queries so that they match the servers and their roles.
@@ -128,12 +134,14 @@ impl Dashboard {
         };
         let with_data = || members.iter().filter(|member| is_alive(member) && !member.is_sentinel());
         if let Some(workers) = &mut self.hot_keys {
+            workers.forget_restarted(members);
             workers.update(with_data().map(|member| &member.server), HotKeys::new);
         }
         if let Some(workers) = &mut self.big_keys {
             // Replicas have the keys of their masters, so they are scanned only if no master is monitored.
             let has_master = members.iter().any(Member::is_master);
             let scanned = with_data().filter(|member| member.is_master() || !has_master);
+            workers.forget_restarted(members);
             workers.update(scanned.map(|member| &member.server), BigKeys::new);
         }
     }

@@ -13,7 +13,7 @@ use super::check::Status;
 use super::fleet::Member;
 use super::info::{Info, part, part_number};
 use super::metrics::{SamplePair, Unit, format_short, format_span};
-use super::sample::Cluster;
+use super::sample::{Cluster, Node};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
@@ -80,8 +80,13 @@ pub fn current_problems(member: &Member) -> Vec<Verdict> {
     if let Some((why, since)) = &member.error {
         let seconds = since.elapsed().as_secs_f64();
         let since = if seconds < 1.0 { String::new() } else { format!(", for {}", format_span(seconds)) };
-        let prefix = if why.starts_with("no answer") { "" } else { "no answer: " };
-        let verdict = Verdict::new(Level::Error, format!("{prefix}{why}{since}"), connection_remedy(why));
+        let prefix = match why {
+            _ if why.starts_with("no answer") => "",
+            _ if is_rejection(why) => "cannot be sampled: ",
+            _ => "no answer: ",
+        };
+        let what = format!("{prefix}{}{since}", why.trim_end_matches('.'));
+        let verdict = Verdict::new(Level::Error, what, connection_remedy(why));
         // If redis-stat's own login is rejected, that is not critical, because other clients may still be served.
         return vec![Verdict { is_critical: !is_login_error(why), ..verdict }];
     }
@@ -92,7 +97,14 @@ pub fn current_problems(member: &Member) -> Vec<Verdict> {
     found
 }
 
-fn is_login_error(why: &str) -> bool {
+/// Returns true if the error `why` shows that the server runs, although redis-stat cannot sample it.
+pub fn is_rejection(why: &str) -> bool {
+    is_login_error(why)
+        || ["BUSY", "DENIED", "LOADING", "ERR "].iter().any(|code| why.starts_with(code))
+        || why.contains("certificate")
+}
+
+pub fn is_login_error(why: &str) -> bool {
     !why.starts_with("DENIED") && ["the password", "NOAUTH", "NOPERM"].iter().any(|word| why.contains(word))
 }
 
@@ -401,15 +413,11 @@ fn cluster_state(cluster: &Cluster) -> Option<Verdict> {
     if is_up && missing == 0.0 && cluster.info.number("cluster_slots_fail").unwrap_or(0.0) == 0.0 {
         return None;
     }
-    let failed = cluster.nodes.iter().filter(|node| node.has_failed() && node.slots > 0);
-    let failed: Vec<String> = failed.map(|node| node.address.to_string()).collect();
+    let failed: Vec<&Node> = cluster.nodes.iter().filter(|node| node.has_failed() && node.slots > 0).collect();
+    let addresses: Vec<String> = failed.iter().map(|node| node.address.to_string()).collect();
     let (why, remedy) = match (missing > 0.0, failed.is_empty()) {
         (true, _) => (format!("{missing} slots are not assigned"), "assign the slots with CLUSTER ADDSLOTSRANGE"),
-        (_, false) => (
-            format!("cannot reach {}", failed.join(" ")),
-            "restart the failed master, or run CLUSTER FAILOVER TAKEOVER on its replica, which may lose the \
-             latest writes",
-        ),
+        (_, false) => (format!("cannot reach {}", addresses.join(" ")), failover_remedy(cluster, &failed)),
         _ => (
             "this node cannot reach a majority of the masters".to_owned(),
             "check that the nodes can reach each other on the cluster bus port (port + 10000)",
@@ -417,6 +425,28 @@ fn cluster_state(cluster: &Cluster) -> Option<Verdict> {
     };
     let state = if is_up { "some slots are not served" } else { "the cluster is down" };
     Some(Verdict::critical(format!("{state}: {why} (CLUSTERDOWN)"), remedy))
+}
+
+/// Returns the remedy for the `failed` masters. TAKEOVER bypasses the election, so it is the last resort.
+fn failover_remedy(cluster: &Cluster, failed: &[&Node]) -> &'static str {
+    let has_quorum = match ["cluster_voters_reachable", "cluster_quorum"].map(|field| cluster.info.number(field)) {
+        [Some(reachable), Some(needed)] => reachable >= needed,
+        _ => 2 * cluster.masters().filter(|master| !master.has_failed()).count() > cluster.masters().count(),
+    };
+    let each_has_replica = |is_suitable: fn(&Node) -> bool| {
+        let replicas = cluster.nodes.iter().filter(|node| !node.has_failed() && is_suitable(node));
+        failed.iter().all(|master| replicas.clone().any(|replica| replica.master.as_ref() == Some(&master.id)))
+    };
+    if !each_has_replica(|_| true) {
+        "restart the failed master, or restore the network to it: no reachable replica can replace it"
+    } else if !has_quorum {
+        "too few voters answer for a failover, so restart the failed nodes or restore the network. Only if they are \
+         lost, run CLUSTER FAILOVER TAKEOVER on a replica, which may lose the latest writes"
+    } else if each_has_replica(|replica| !replica.is("nofailover")) {
+        "wait for the automatic failover; if it does not happen, see the replica's log, or restart the failed master"
+    } else {
+        "restart the failed master, or run CLUSTER FAILOVER FORCE on its replica (cluster-replica-no-failover)"
+    }
 }
 
 #[cfg(test)]
@@ -476,6 +506,38 @@ mod tests {
             let all = by_subject(&SamplePair { now: &sample, before: Some(&before) });
             let status = all.iter().flat_map(|(_, found)| found).map(Verdict::status).max();
             assert_eq!(status.unwrap_or(Status::Ok), expected, "{now}");
+        }
+    }
+
+    #[test]
+    fn takeover_is_advised_only_if_no_election_can_succeed() {
+        let node = |id: &str, flags: &str, master: Option<&str>| Node {
+            id: id.to_owned(),
+            address: crate::connection::Server::new(None).endpoint(),
+            flags: flags.to_owned(),
+            master: master.map(str::to_owned),
+            epoch: 0,
+            slots: u32::from(master.is_none()),
+            ranges: Vec::new(),
+        };
+        for (voters, second, replica, advice) in [
+            ("", "master", "slave", "wait for the automatic failover"),
+            ("", "master", "slave,nofailover", "FAILOVER FORCE"),
+            ("", "master", "slave,fail", "no reachable replica"),
+            ("", "master,fail?", "slave", "TAKEOVER"),
+            (
+                "cluster_voters_reachable:3\ncluster_quorum:3",
+                "master,fail?",
+                "slave",
+                "wait for the automatic failover",
+            ),
+            ("cluster_voters_reachable:2\ncluster_quorum:3", "master", "slave", "TAKEOVER"),
+        ] {
+            let masters = [node("a", "master,fail", None), node("b", second, None), node("c", "master", None)];
+            let nodes = [&masters[..], &[node("d", replica, Some("a")), node("e", "slave", Some("b"))]].concat();
+            let info = Info::parse(format!("cluster_slots_assigned:16384\n{voters}").as_bytes());
+            let remedy = cluster_state(&Cluster { info, nodes }).unwrap().remedy;
+            assert!(remedy.contains(advice) && remedy.contains("TAKEOVER") == (advice == "TAKEOVER"), "{remedy}");
         }
     }
 

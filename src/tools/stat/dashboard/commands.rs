@@ -2,11 +2,12 @@
 //!
 //! Also separates the commands that a replica received from its master, so that the page counts each write once.
 //!
-//! Invariants: the commands of monitoring tools are left out, as in the latency figures. The history of a server ends
-//! when the server stops answering.
+//! Invariants: the commands of monitoring tools are left out, as in the latency figures. Rates cover only the time that
+//! was measured. An outage removes nothing that is less than a minute old.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use redstart_server::commands::specs;
 use redstart_store::spec::{Flags, Table};
@@ -18,7 +19,7 @@ use crate::stat::metrics::SamplePair;
 use crate::stat::printable::printable;
 use crate::stat::table::pair;
 
-const WINDOW_S: f64 = 60.0;
+const WINDOW: Duration = Duration::from_secs(60);
 /// The number of commands that are reported for each server.
 const COMMANDS_MAX: usize = 30;
 
@@ -45,6 +46,7 @@ type Command = (String, bool);
 
 /// The time between two samples, with the calls and the microseconds of each command that ran in it.
 struct Interval {
+    end: Instant,
     seconds: f64,
     commands: Vec<(Command, f64, f64)>,
 }
@@ -55,7 +57,7 @@ impl Interval {
         let commands = commands.filter(|command| command.calls > 0.0 && !is_monitoring_command(command.name));
         let commands = commands
             .map(|used| ((used.name.to_ascii_lowercase(), is_replicated(pair, used.name)), used.calls, used.us));
-        Some(Interval { seconds: pair.seconds()?, commands: commands.collect() })
+        Some(Interval { end: pair.now.at, seconds: pair.seconds()?, commands: commands.collect() })
     }
 }
 
@@ -64,19 +66,21 @@ impl Interval {
 struct Window(VecDeque<Interval>);
 
 impl Window {
-    fn push(&mut self, interval: Interval) {
-        self.0.push_front(interval);
-        let mut covered = 0.0;
-        self.0.retain(|interval| {
-            let is_needed = covered < WINDOW_S;
-            covered += interval.seconds;
-            is_needed
-        });
+    /// Adds the latest interval, if there is one, and removes those that ended more than a minute before `now`.
+    fn advance(&mut self, latest: Option<Interval>, now: Instant) {
+        self.0.retain(|interval| now.saturating_duration_since(interval.end) < WINDOW);
+        if let Some(latest) = latest {
+            self.0.push_front(latest);
+        }
+    }
+
+    fn seconds(&self) -> f64 {
+        self.0.iter().map(|interval| interval.seconds).sum()
     }
 
     /// Returns the commands that took the most time, each with its calls and its seconds per second.
     fn json(&self) -> Value {
-        let seconds: f64 = self.0.iter().map(|interval| interval.seconds).sum();
+        let seconds = self.seconds();
         let mut totals: BTreeMap<&Command, (f64, f64)> = BTreeMap::new();
         for (command, calls, us) in self.0.iter().flat_map(|interval| &interval.commands) {
             let total = totals.entry(command).or_default();
@@ -100,12 +104,15 @@ impl CommandTimes {
     pub fn observe(&mut self, members: &[Member]) {
         let mut before = std::mem::take(&mut self.0);
         for member in members {
-            if let Some(interval) = pair(member).and_then(|pair| Interval::of(&pair)) {
-                let mut window = before.remove(&member.name).unwrap_or_default();
-                window.push(interval);
-                self.0.insert(member.name.clone(), window);
-            }
+            let mut window = before.remove(&member.name).unwrap_or_default();
+            window.advance(pair(member).and_then(|pair| Interval::of(&pair)), Instant::now());
+            self.0.insert(member.name.clone(), window);
         }
+    }
+
+    /// Returns the longest time that the figures of a server cover.
+    pub fn seconds(&self) -> f64 {
+        self.0.values().map(Window::seconds).fold(0.0, f64::max)
     }
 
     /// Returns the commands of each server.
@@ -133,11 +140,14 @@ mod tests {
     #[test]
     fn commands_are_ranked_by_their_time_in_the_last_minute() {
         let (mut window, [before, now]) = (Window::default(), two_samples("", STATS));
-        window.push(Interval::of(&SamplePair { now: &now, before: Some(&before) }).unwrap());
+        window.advance(Interval::of(&SamplePair { now: &now, before: Some(&before) }), now.at);
         assert_eq!(window.json()[0], json!({ "name": "set", "is_replicated": false, "calls": 10.0, "time": 0.002 }));
-        window.push(Interval { seconds: 38.0, commands: Vec::new() });
+        let end = now.at + Duration::from_secs(38);
+        window.advance(None, end);
+        assert_eq!(window.json()[0]["calls"], 10.0, "an outage changes nothing");
+        window.advance(Some(Interval { end, seconds: 38.0, commands: Vec::new() }), end);
         assert_eq!(window.json()[0]["calls"], 0.5);
-        window.push(Interval { seconds: 22.0, commands: Vec::new() });
+        window.advance(None, now.at + WINDOW);
         assert_eq!(window.json(), json!([]));
     }
 }

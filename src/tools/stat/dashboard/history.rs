@@ -2,11 +2,12 @@
 //!
 //! Invariants: the history is limited in time and in bytes. A value that was not measured is `null`, never zero.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::{Value, json};
 
 use super::commands::replicated_rate;
+use super::topology::{Group, Instance, Kind};
 use crate::stat::fleet::Member;
 use crate::stat::lag;
 use crate::stat::metrics::SamplePair;
@@ -26,6 +27,7 @@ pub const SERIES: &[(&str, Measure)] = &[
     ("p50", |pair| pair.percentile(50.0).known()),
     ("p99", |pair| pair.percentile(99.0).known()),
     ("p999", |pair| pair.percentile(99.9).known()),
+    ("slowest", |pair| pair.percentile(100.0).known()),
     ("hits", |pair| pair.rate("keyspace_hits")),
     ("misses", |pair| pair.rate("keyspace_misses")),
     ("memory", |pair| pair.now.info.number("used_memory")),
@@ -53,15 +55,30 @@ pub struct Round {
 }
 
 impl Round {
-    pub fn new(unix_ms: u64, members: &[Member]) -> Round {
+    pub fn new(unix_ms: u64, members: &[Member], groups: &[Group]) -> Round {
         let values = |member: &Member| {
             let pair = pair(member).filter(|_| !member.is_sentinel())?;
             let values: Value = SERIES.iter().map(|(_, measure)| measure(&pair).map(rounded)).collect();
             Some((member.name.clone(), values))
         };
         let servers: Value = members.iter().filter_map(values).collect();
-        Round { unix_ms, json: json!({ "ms": unix_ms, "servers": servers }).to_string() }
+        let shards = || groups.iter().flat_map(|group| &group.shards);
+        let others = |kind| groups.iter().filter(move |group| group.kind == kind).flat_map(|group| &group.others);
+        // A server that has never reported its role may be a master.
+        let masters = || shards().map(|shard| &shard.master).chain(others(Kind::Standalone));
+        let all = masters().chain(shards().flat_map(|shard| &shard.replicas)).chain(others(Kind::Cluster));
+        let coverage = json!({ "masters": coverage(masters(), members), "servers": coverage(all, members) });
+        Round { unix_ms, json: json!({ "ms": unix_ms, "servers": servers, "coverage": coverage }).to_string() }
     }
+}
+
+/// Returns how many of `servers` were measured, how many are monitored, and how many exist. Sentinels do not count.
+fn coverage<'a>(servers: impl Iterator<Item = &'a Instance>, members: &[Member]) -> [usize; 3] {
+    let by_name: BTreeMap<&str, &Member> = members.iter().map(|member| (member.name.as_str(), member)).collect();
+    let mut found: Vec<Option<&Member>> = servers.map(|server| by_name.get(server.name.as_str()).copied()).collect();
+    found.retain(|member| !member.is_some_and(Member::is_sentinel));
+    let monitored = found.iter().flatten();
+    [monitored.clone().filter(|member| member.current().is_some()).count(), monitored.count(), found.len()]
 }
 
 /// Drops the digits that no chart shows, which halves the size of the history.

@@ -3,13 +3,13 @@
 //! Combines the verdicts on each server with what only the topology shows.
 //!
 //! Invariants: the status is `critical` only if a master is down or a server refuses clients. A replica that is down
-//! makes the deployment `degraded`.
+//! makes the deployment `degraded`. A rejected login says nothing about a server's health, and is only a `warning`.
 
 use serde_json::{Value, json};
 
 use super::topology::{Failover, Group, Kind};
 use crate::stat::fleet::Member;
-use crate::stat::verdicts::{Level, current_problems};
+use crate::stat::verdicts::{Level, current_problems, is_login_error};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {
@@ -50,11 +50,15 @@ impl Problems {
     }
 
     fn add_from_topology(&mut self, group: &Group) {
-        for server in group.instances().filter(|server| !server.is_up && !server.is_monitored) {
+        for server in group.instances().filter(|server| !server.is_up && !server.is_monitored && !server.is_unknown) {
             let is_master = group.shards.iter().any(|shard| shard.master.name == server.name);
             let severity = if is_master { Severity::Critical } else { Severity::Degraded };
             let remedy = "check that the server is running and that the other servers can reach it";
             self.add(&server.name, severity, "reported as down".to_owned(), remedy);
+        }
+        if let (Kind::Sentinel, Some(_), Some(name)) = (group.kind, group.outdated_since, &group.name) {
+            let remedy = "check the sentinels, and the password that redis-stat uses";
+            self.add(name, Severity::Warning, "has no sentinel that redis-stat can query".to_owned(), remedy);
         }
         for shard in &group.shards {
             if let Failover::Blocked(reason) = &shard.failover {
@@ -78,8 +82,10 @@ pub fn status(members: &[Member], groups: &[Group]) -> Value {
     let is_any_up = members.iter().any(|member| member.current().is_some());
     for member in members {
         let is_dispensable = member.current().is_none() && is_any_up && is_no_master(&member.name);
+        let is_locked_out = member.error.as_ref().is_some_and(|(why, _)| is_login_error(why));
         for verdict in current_problems(member) {
             let severity = match verdict.level {
+                _ if is_locked_out => Severity::Warning,
                 Level::Error if verdict.is_critical && !is_dispensable => Severity::Critical,
                 Level::Error => Severity::Degraded,
                 Level::Warning | Level::Note | Level::Good => Severity::Warning,

@@ -2,7 +2,7 @@
 //!
 //! Invariants: if the sentinel stops answering, its report keeps the last known masters and says so.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use redstart_base::resp::reader::Element;
 
@@ -11,12 +11,17 @@ use crate::connection::{Server, elements};
 use crate::stat::info::Info;
 use crate::stat::sample::string_reply;
 use crate::stat::sentinel::{SentinelConnection, records};
+use crate::stat::verdicts::is_rejection;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Default)]
 pub struct SentinelReport {
     pub answers: bool,
+    /// Whether the sentinel runs, but has rejected the last query.
+    pub rejects: bool,
+    /// When the sentinel last answered.
+    pub at: Option<Instant>,
     /// The id by which the other sentinels know this one (Redis 6.2 and later).
     pub id: Option<String>,
     pub masters: Vec<MonitoredMaster>,
@@ -58,7 +63,7 @@ impl SentinelWatch {
             let sentinels = records(&self.conn.call(&[b"SENTINELS", name])?);
             masters.push(MonitoredMaster { master, replicas, sentinels });
         }
-        Ok(SentinelReport { answers: true, id, masters })
+        Ok(SentinelReport { answers: true, rejects: false, at: Some(Instant::now()), id, masters })
     }
 }
 
@@ -68,7 +73,7 @@ impl Job for SentinelWatch {
     fn step(&mut self) -> (SentinelReport, Duration) {
         match self.query() {
             Ok(report) => self.report = report,
-            Err(_) => self.report.answers = false,
+            Err(why) => (self.report.answers, self.report.rejects) = (false, is_rejection(&why)),
         }
         (self.report.clone(), POLL_INTERVAL)
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::{Value, json};
 
-use super::topology::{Group, Shard};
+use super::topology::{Group, Instance, Shard};
 use crate::stat::fleet::Member;
 use crate::stat::info::Info;
 use crate::stat::metrics::format_span;
@@ -20,6 +20,7 @@ const EVICTION_GAP_S: f64 = 60.0;
 enum Kind {
     Failover,
     Unreachable,
+    Rejected,
     Reachable,
     Restart,
     ClusterDown,
@@ -38,6 +39,7 @@ impl Kind {
         match self {
             Kind::Failover => ("Failover", "failover"),
             Kind::Unreachable => ("Unreachable", "critical"),
+            Kind::Rejected => ("Rejects redis-stat", "warning"),
             Kind::Reachable => ("Reachable again", "healthy"),
             Kind::Restart => ("Restart", "warning"),
             Kind::ClusterDown => ("Cluster down", "critical"),
@@ -136,16 +138,18 @@ impl Timeline {
 
     fn compare_reachability(&mut self, members: &[Member], groups: &[Group]) {
         // A sentinel appears in one group for each of its masters.
-        let servers: BTreeMap<&str, bool> =
-            groups.iter().flat_map(Group::instances).map(|server| (server.name.as_str(), server.is_up)).collect();
+        let servers: BTreeMap<&str, &Instance> =
+            groups.iter().flat_map(Group::instances).map(|server| (server.name.as_str(), server)).collect();
         self.down_since.retain(|name, _| servers.contains_key(name.as_str()));
-        for (name, is_up) in servers {
+        for (name, server) in servers.into_iter().filter(|(_, server)| !server.is_unknown) {
+            let is_up = server.is_up && !server.rejects;
             if is_up && let Some(since) = self.down_since.remove(name) {
                 self.push(Kind::Reachable, Some(name), format!("after {}", format_span(self.now - since)));
             } else if !is_up && !self.down_since.contains_key(name) {
                 self.down_since.insert(name.to_owned(), self.now);
                 let error = members.iter().find(|member| member.name == name).and_then(|member| member.error.as_ref());
-                self.push(Kind::Unreachable, Some(name), error.map_or("reported as down", |(why, _)| why).to_owned());
+                let kind = if server.rejects { Kind::Rejected } else { Kind::Unreachable };
+                self.push(kind, Some(name), error.map_or("reported as down", |(why, _)| why).to_owned());
             }
         }
     }

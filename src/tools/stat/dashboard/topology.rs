@@ -4,13 +4,15 @@
 //! own INFO.
 //!
 //! Invariants: every monitored server appears in a group. A server that is not monitored appears if another one names
-//! it. A failover counts as possible only if nothing known speaks against it.
+//! it. A failover counts as possible only if nothing known speaks against it. A server that rejects redis-stat is not
+//! down. A description whose source no longer answers is marked as outdated.
 
 mod cluster;
 mod replication;
 mod sentinel;
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use serde_json::{Value, json};
 
@@ -18,6 +20,7 @@ use super::sentinels::SentinelReport;
 use crate::connection::Endpoint;
 use crate::stat::fleet::Member;
 use crate::stat::info::Info;
+use crate::stat::verdicts::is_rejection;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -39,6 +42,8 @@ pub struct Group {
     pub quorum: Option<Quorum>,
     /// Whether the cluster reports that it is down.
     pub is_down: bool,
+    /// If no server that describes the group answers, the time of the last description.
+    pub outdated_since: Option<Instant>,
 }
 
 /// The voters or sentinels that decide on a failover.
@@ -68,6 +73,8 @@ pub enum Failover {
     Blocked(String),
     /// Nothing is set up to replace the master.
     Manual(String),
+    /// redis-stat cannot query the servers that would know.
+    Unknown(String),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -77,6 +84,12 @@ pub struct Instance {
     pub is_monitored: bool,
     /// Whether the server answers redis-stat or, if it is not monitored, the servers that report it.
     pub is_up: bool,
+    /// Whether the server answers redis-stat only with an error, for example because of a wrong password.
+    pub rejects: bool,
+    /// Whether the server is not monitored, and no server that reports it answers. `is_up` then means nothing.
+    pub is_unknown: bool,
+    /// Whether the servers that would start a failover suspect this server or have marked it as failed.
+    pub is_failed: bool,
     pub is_voter: bool,
     /// For a replica of another replica, the name of that replica.
     pub follows: Option<String>,
@@ -109,7 +122,8 @@ impl Group {
                 Kind::Standalone => "standalone",
             },
             "name": self.name,
-            "quorum": self.quorum.map(quorum),
+            "quorum": self.quorum.filter(|_| self.outdated_since.is_none()).map(quorum),
+            "outdated_seconds": self.outdated_since.map(|at| at.elapsed().as_secs_f64()),
             "shards": self.shards.iter().map(Shard::json).collect::<Vec<_>>(),
             "others": self.others.iter().map(Instance::json).collect::<Vec<_>>(),
         })
@@ -123,6 +137,7 @@ impl Shard {
             Failover::Pending(reason) => ("pending", reason),
             Failover::Blocked(reason) => ("blocked", reason),
             Failover::Manual(reason) => ("manual", reason),
+            Failover::Unknown(reason) => ("unknown", reason),
         };
         json!({
             "slots": self.slots,
@@ -150,8 +165,10 @@ impl Failover {
             Failover::Blocked(format!("{needed} {voters} must agree, but only {votes} could vote"))
         } else if master.obstacle.is_none() {
             Failover::Ready(format!("{successor} can take over"))
-        } else {
+        } else if master.is_failed {
             Failover::Pending(format!("{successor} is expected to take over"))
+        } else {
+            Failover::Pending(format!("{successor} takes over if the {voters} cannot reach the master either"))
         }
     }
 }
@@ -159,11 +176,14 @@ impl Failover {
 impl Instance {
     /// Describes the server at `address`. `is_failed` is the opinion of the server that reports it.
     fn new(address: String, member: Option<&Member>, is_failed: bool) -> Instance {
-        let is_up = member.map_or(!is_failed, |member| member.current().is_some());
+        let rejects = member.and_then(|member| member.error.as_ref()).is_some_and(|(why, _)| is_rejection(why));
+        let is_up = member.map_or(!is_failed, |member| member.current().is_some() || rejects);
         Instance {
             name: member.map_or(address, |member| member.name.clone()),
             is_monitored: member.is_some(),
             is_up,
+            rejects,
+            is_failed,
             obstacle: if is_up { is_failed.then_some("is marked as failed") } else { Some("does not answer") },
             ..Instance::default()
         }
@@ -171,6 +191,15 @@ impl Instance {
 
     fn of(member: &Member) -> Instance {
         Instance::new(String::new(), Some(member), false)
+    }
+
+    /// Discards the opinion of the server that reports this one, unless that opinion `is_current`.
+    fn with_current_report(self, is_current: bool) -> Instance {
+        if is_current {
+            return self;
+        }
+        let obstacle = self.obstacle.filter(|_| self.is_monitored && !self.is_up);
+        Instance { is_unknown: !self.is_monitored, obstacle, ..self }
     }
 
     /// Records an obstacle unless an earlier one is known.
@@ -183,6 +212,8 @@ impl Instance {
             "name": self.name,
             "is_monitored": self.is_monitored,
             "is_up": self.is_up,
+            "rejects": self.rejects,
+            "is_unknown": self.is_unknown,
             "is_voter": self.is_voter,
             "follows": self.follows,
             "obstacle": self.obstacle,

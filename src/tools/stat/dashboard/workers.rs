@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::connection::Server;
+use crate::stat::fleet::Member;
 
 /// The number of reports that a thread may queue between two updates.
 const QUEUE_LEN: usize = 64;
@@ -41,6 +42,13 @@ impl<J: Job> Workers<J> {
         for (name, server) in servers {
             let worker = self.0.entry(name).or_insert_with(|| Worker { inbox: spawn(new_job(server)), latest: None });
             worker.latest = worker.inbox.try_iter().last().or(worker.latest.take());
+        }
+    }
+
+    /// Stops the jobs of the servers that have just restarted, because their reports describe the previous process.
+    pub fn forget_restarted(&mut self, members: &[Member]) {
+        for member in members.iter().filter(|member| member.is_new_process()) {
+            self.0.remove(&member.name);
         }
     }
 

@@ -2,7 +2,7 @@
 
 import { byId, el, patch } from "./dom.js";
 import * as format from "./format.js";
-import { commands, highest, hitRate, maxmemory, memory, ratio, total } from "./history.js";
+import { commands, highest, hitRate, isIncomplete, maxmemory, memory, ratio, shortfall, total } from "./history.js";
 import uPlot from "./uplot/uPlot.esm.js";
 
 const HEIGHT = 150;
@@ -11,6 +11,8 @@ const AXIS_WIDTH = 60;
 const RANGE_MIN_S = 30;
 // The tooltip lists the events that are at most this many pixels from the cursor.
 const EVENT_REACH = 6;
+// A piece of a line that is narrower than this many pixels is drawn as points.
+const LINE_WIDTH_MIN = 3;
 const TOOLTIP_EVENTS_MAX = 5;
 const BINARY_STEPS = Array.from({ length: 50 }, (_, exponent) => 2 ** exponent);
 const WHOLE_STEPS = Array.from({ length: 12 }, (_, exponent) => [1, 2, 5].map(step => step * 10 ** exponent)).flat();
@@ -28,7 +30,8 @@ const LATENCY_AXIS = {
 };
 
 // `scope` says how several servers are combined. The y axis reaches at least `floor`, and `steps` are its possible
-// tick distances. A series has a label and a function of the servers' values.
+// tick distances. A series has a label and a function of the servers' values. `covers` is "masters" if the chart leaves
+// out the replicas.
 const CHARTS = [
   { title: "Commands", scope: "without replication", unit: format.rate, floor: 10, series: [["all", commands]] },
   {
@@ -40,12 +43,14 @@ const CHARTS = [
       ["p50", highest("p50")],
       ["p99", highest("p99")],
       ["p99.9", highest("p999")],
+      ["max", highest("slowest")],
     ],
   },
   { title: "Hit rate", scope: "all lookups", unit: format.percent, ceiling: 100, series: [["hits", hitRate]] },
   {
     title: "Memory",
     scope: "total of the masters",
+    covers: "masters",
     unit: format.bytes,
     floor: 1024,
     steps: BINARY_STEPS,
@@ -121,11 +126,14 @@ const colour = name => getComputedStyle(document.documentElement).getPropertyVal
 
 class Chart {
   events = [];
+  // The rounds of the plotted values, or none if a single server is selected.
+  rounds = [];
   isHovered = false;
 
   // Inserts the chart into the page before the element `next`.
   constructor(spec, next) {
     this.spec = spec;
+    this.covers = spec.covers ?? "servers";
     this.scope = el("span.muted");
     this.legend = el("ul.legend");
     this.area = el("div.plot", { role: "img", "aria-label": `Chart: ${spec.title}` });
@@ -179,10 +187,14 @@ class Chart {
           stroke: () => colour(this.colourName(index)),
           fill: index === 0 ? () => `${colour("series-0")}1a` : undefined,
           dash: isLimit ? [5, 4] : undefined,
-          points: { show: false },
+          points: { show: false, filter: isolatedPoints, size: 5, fill: () => colour(this.colourName(index)) },
         })),
       ],
-      hooks: { draw: [() => this.drawEvents()], setCursor: [() => this.showValues()] },
+      hooks: {
+        drawClear: [() => this.shadeIncompleteRounds()],
+        draw: [() => this.drawEvents()],
+        setCursor: [() => this.showValues()],
+      },
     };
   }
 
@@ -190,9 +202,10 @@ class Chart {
     return this.spec.series[index][2]?.isLimit ? "muted" : `series-${index}`;
   }
 
-  update({ times, values, events, min, max, isCombined }) {
+  update({ times, values, rounds, events, min, max, isCombined }) {
     this.events = events;
-    patch(this.scope, isCombined && this.spec.scope);
+    this.rounds = rounds;
+    this.isCombined = isCombined;
     const columns = this.spec.series.map(([, measure]) => values.map(measure));
     this.area.classList.toggle(
       "no-data",
@@ -203,6 +216,24 @@ class Chart {
       this.plot.setScale("x", { min, max });
     });
     this.showValues();
+  }
+
+  // Shades the periods in which a monitored server is missing from the values, so that a dip is not taken as measured.
+  shadeIncompleteRounds() {
+    if (!this.rounds.length) return;
+    const { ctx, bbox } = this.plot;
+    const x = round => Math.round(Math.max(bbox.left, this.plot.valToPos(round.time, "x", true)));
+    ctx.save();
+    ctx.beginPath();
+    this.rounds.forEach((round, index) => {
+      if (!isIncomplete(round, this.covers)) return;
+      const [left, right] = [index - 1, index + 1].map(near => x(this.rounds[near] ?? round));
+      ctx.rect(left, bbox.top, Math.max(1, right - left), bbox.height);
+    });
+    ctx.fillStyle = colour("warning");
+    ctx.globalAlpha = 0.14;
+    ctx.fill();
+    ctx.restore();
   }
 
   // Draws a mark at the top of the plot for each event, and a vertical line unless the event is routine.
@@ -246,6 +277,8 @@ class Chart {
           el("strong", this.spec.unit(columns[index][at])),
         ),
       );
+    const included = this.rounds[at] && shortfall(this.rounds[at], this.covers);
+    patch(this.scope, included ? el("span.partial", `only ${included}`) : this.isCombined && this.spec.scope);
     patch(this.legend, entries());
     patch(byId("cursor"), hasCursor && `Values at ${format.clock(times[at])}`);
     if (hasCursor && this.isHovered) this.showTooltip(times[at], entries());
@@ -274,6 +307,23 @@ class Chart {
   }
 }
 
+// Returns the indexes of the values that no visible line connects to another value.
+function isolatedPoints(plot, series) {
+  const [times, values] = [plot.data[0], plot.data[series]];
+  const x = index => plot.valToPos(times[index], "x");
+  const isolated = [];
+  let piece = [];
+  for (let index = 0; index <= values.length; index++) {
+    if (typeof values[index] === "number") {
+      piece.push(index);
+    } else if (piece.length) {
+      if (x(piece[0]) >= 0 && x(piece.at(-1)) - x(piece[0]) < LINE_WIDTH_MIN) isolated.push(...piece);
+      piece = [];
+    }
+  }
+  return isolated.length ? isolated : null;
+}
+
 // Omits a label that the right edge would cut off.
 function timeLabels(plot, ticks, _axis, _space, step) {
   const fits = tick => plot.valToPos(tick, "x") < plot.bbox.width / uPlot.pxRatio - (step < 60 ? 20 : 10);
@@ -292,6 +342,7 @@ export function renderCharts({ overview }, history, selected, range) {
   const view = {
     min,
     max,
+    rounds: selected ? [] : rounds,
     times: rounds.map(round => round.time),
     values: rounds.map(({ servers }) => (selected ? [servers.get(selected) ?? {}] : [...servers.values()])),
     // A failover also concerns the old master and the other replicas.

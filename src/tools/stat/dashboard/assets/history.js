@@ -3,16 +3,21 @@
 const AGE_MAX_S = 3600;
 
 export class History {
-  // Each round has a Unix `time` and a map from a server's name to its values.
+  // Each round has a Unix `time`, a map from a server's name to its values, and the `coverage` of the "masters" and of
+  // all "servers": how many were measured, how many are monitored, and how many exist.
   rounds = [];
   lastMs = 0;
 
   // Appends rounds as redis-stat sends them: each server has an array of values in the order of `series`.
-  append(rounds, series) {
+  append(rounds, { series, interval }) {
     const named = values => Object.fromEntries(series.map((name, index) => [name, values[index]]));
-    for (const { ms, servers } of rounds.filter(round => round.ms > this.lastMs)) {
+    for (const { ms, servers, coverage } of rounds.filter(round => round.ms > this.lastMs)) {
       const entries = Object.entries(servers).map(([server, values]) => [server, named(values)]);
-      this.rounds.push({ time: ms / 1000, servers: new Map(entries) });
+      // An empty round interrupts the lines where redis-stat has not sampled. A round may be late by its timeout.
+      if (this.lastMs && ms - this.lastMs > 1500 * (interval + 1)) {
+        this.rounds.push({ time: this.lastMs / 1000 + interval, servers: new Map() });
+      }
+      this.rounds.push({ time: ms / 1000, servers: new Map(entries), coverage });
       this.lastMs = ms;
     }
     this.rounds = this.since(this.lastMs / 1000 - AGE_MAX_S);
@@ -25,6 +30,23 @@ export class History {
   get latest() {
     return this.rounds.at(-1).servers;
   }
+}
+
+// Says which of the "masters" or "servers" the totals of a round include. Returns null if they include all or none.
+export function shortfall({ servers, coverage }, kind) {
+  if (!servers.size) return null;
+  const [measured, , existing] = coverage[kind];
+  if (measured === existing) return null;
+  const isReplica = kind === "masters" && ![...servers.values()].some(server => server.master);
+  return isReplica ? "one replica" : `${measured} of ${existing} ${kind}`;
+}
+
+// Returns true if the totals of a round lack a monitored server. A restarted server has no rates for one round.
+export function isIncomplete({ servers, coverage }, kind) {
+  if (!servers.size) return false;
+  const [measured, monitored] = coverage[kind];
+  const withRates = [...servers.values()].filter(server => server.commands !== null).length;
+  return measured < monitored || (kind === "servers" && withRates > 0 && withRates < servers.size);
 }
 
 // Each function below takes the values of some servers in one round, and returns null if nothing was measured.

@@ -13,13 +13,16 @@ const REQUEST_TIMEOUT_MS = 10000;
 const POLL_MIN_MS = 500;
 const POLL_MAX_MS = 2000;
 
-const history = new History();
+let history = new History();
 let state = null;
 // The browser's time at which the state last advanced.
 let advancedAt = 0;
 // The server that the charts and tables show, or "" for all.
 let selected = "";
 let range = 300;
+// The number of the latest request. The answer to an earlier one, which had another token, is ignored.
+let lastRequest = 0;
+let timer;
 
 function render() {
   if (!state) return;
@@ -43,7 +46,9 @@ function render() {
 // Says whether the page is current. `problem` is the reason why it is not, or null.
 function showConnection(problem) {
   const time = state && format.moment(state.overview.time);
-  const [tone, label] = problem ? ["critical", "Offline"] : ["healthy", `Live · ${time}`];
+  const isMeasured = state?.servers.some(server => server.answers);
+  const current = isMeasured ? ["healthy", `Live · ${time}`] : ["warning", `No data · ${time}`];
+  const [tone, label] = problem ? ["critical", "Offline"] : current;
   patch(byId("connection"), el(`span.dot.${tone}`), label);
   patch(byId("outdated"), problem, time && ` This page shows the state at ${time}.`);
   byId("outdated").hidden = !problem;
@@ -54,48 +59,72 @@ function showConnection(problem) {
 function showLogin(hasToken) {
   patch(byId("login-title"), hasToken ? "This token is wrong" : "A token is required");
   patch(byId("connection"));
+  patch(byId("deployment"));
+  document.title = "redis-stat";
   byId("main").hidden = byId("outdated").hidden = true;
   byId("login").hidden = false;
   byId("token").focus();
 }
 
 function receive(update) {
+  // After a restart, redis-stat may monitor other servers. The next request fetches its whole history.
+  if (state && state.overview.run_id !== update.overview.run_id) {
+    [state, history] = [null, new History()];
+    return poll();
+  }
   state = update;
   if (update.history.length) advancedAt = Date.now();
-  history.append(update.history, update.overview.series);
+  history.append(update.history, update.overview);
   render();
   const isStalled = Date.now() - advancedAt > 1000 * Math.max(15, 3 * update.overview.interval);
   showConnection(isStalled ? "redis-stat has stopped sampling." : null);
 }
 
 async function poll() {
+  clearTimeout(timer);
+  const request = ++lastRequest;
   const token = sessionStorage.getItem("token");
-  let update = null;
+  // This stays undefined after a failure. redis-stat sends null before its first round.
+  let update;
+  let status;
   try {
     const response = await fetch(`state?after=${history.lastMs}`, {
       headers: token ? { Authorization: `Bearer ${token}` } : {},
       signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
     });
-    if (response.status === 401) return showLogin(Boolean(token));
-    update = await response.json();
+    status = response.status;
+    if (response.ok) update = await response.json();
   } catch {
-    showConnection("redis-stat does not respond.");
+    status = undefined;
   }
-  setTimeout(poll, Math.min(POLL_MAX_MS, Math.max(POLL_MIN_MS, 1000 * (state?.overview.interval ?? 0))));
+  if (request !== lastRequest) return;
+  if (status === 401) return showLogin(Boolean(token));
+  timer = setTimeout(poll, Math.min(POLL_MAX_MS, Math.max(POLL_MIN_MS, 1000 * (state?.overview.interval ?? 0))));
   if (update) receive(update);
+  if (update === undefined) {
+    showConnection(status ? `Requests fail with HTTP status ${status}.` : "redis-stat does not respond.");
+  }
+}
+
+function logIn(token) {
+  // A header value must be ASCII, as every valid token is.
+  sessionStorage.setItem("token", token.trim().replace(/[^!-~]/g, "?"));
+  byId("login").hidden = true;
+  poll();
+}
+
+// The token is passed in the URL fragment, which browsers do not send to the server.
+function logInFromAddress() {
+  const fragment = location.hash.slice(1);
+  if (!fragment) return poll();
+  window.history.replaceState(null, "", location.pathname);
+  // `decodeURIComponent` would throw an exception for a token with a percent sign.
+  logIn(fragment.replace(/%([0-9a-f]{2})/gi, (_, hex) => String.fromCharCode(Number.parseInt(hex, 16))));
 }
 
 byId("login").addEventListener("submit", event => {
   event.preventDefault();
-  // A header value must be ASCII, as every valid token is.
-  sessionStorage.setItem(
-    "token",
-    byId("token")
-      .value.trim()
-      .replace(/[^!-~]/g, "?"),
-  );
-  byId("login").hidden = true;
-  poll();
+  logIn(byId("token").value);
 });
 
 byId("server").addEventListener("change", event => {
@@ -120,9 +149,6 @@ for (const button of byId("ranges").children) {
 
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", render);
 
-// The token is passed in the URL fragment, which browsers do not send to the server.
-if (location.hash.length > 1) {
-  sessionStorage.setItem("token", decodeURIComponent(location.hash.slice(1)));
-  window.history.replaceState(null, "", location.pathname);
-}
-poll();
+// A browser does not load the page again if only the fragment changes.
+addEventListener("hashchange", logInFromAddress);
+logInFromAddress();

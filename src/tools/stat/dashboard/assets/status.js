@@ -2,7 +2,7 @@
 
 import { byId, el, patch } from "./dom.js";
 import * as format from "./format.js";
-import { commands, highest, hitRate, maxmemory, memory, originals, total } from "./history.js";
+import { commands, highest, hitRate, maxmemory, memory, originals, shortfall, total } from "./history.js";
 
 const HEADLINES = { healthy: "Healthy", warning: "Needs attention", degraded: "Degraded", critical: "Critical" };
 const PROBLEMS_MAX = 6;
@@ -17,7 +17,7 @@ export function renderStatus({ overview, servers }, history) {
     el(`span.emblem.${severity}`),
     el("div", el("h1", HEADLINES[severity]), el("p.muted", explanation(overview, servers))),
   );
-  patch(byId("figures"), figures([...history.latest.values()], servers));
+  patch(byId("figures"), figures(history.rounds.at(-1), servers));
   const rest = problems.slice(PROBLEMS_MAX);
   patch(
     byId("problems"),
@@ -42,11 +42,22 @@ function describe({ kind, name, shards, others }) {
 }
 
 function explanation({ groups, events, time }, servers) {
+  const instances = groups.flatMap(({ shards, others }) => [
+    ...shards.flatMap(shard => [shard.master, ...shard.replicas]),
+    ...others,
+  ]);
+  const rejects = ({ server }) => instances.some(instance => instance.name === server && instance.rejects);
+  const rejecting = servers.filter(rejects).length;
   const up = servers.filter(server => server.answers).length;
   const sentences = [];
-  if (servers.length === 1) sentences.push(up ? "The server answers." : "The server does not answer.");
-  else if (up === servers.length) sentences.push(`All ${up} servers answer.`);
-  else sentences.push(`${up} of ${servers.length} servers ${up === 1 ? "answers" : "answer"}.`);
+  if (servers.length === 1) {
+    sentences.push(`The server ${up ? "answers" : rejecting ? "rejects redis-stat" : "does not answer"}.`);
+  } else if (up === servers.length) {
+    sentences.push(`All ${up} servers answer.`);
+  } else {
+    const rest = rejecting ? `, and ${rejecting} ${rejecting === 1 ? "rejects" : "reject"} redis-stat` : "";
+    sentences.push(`${up} of ${servers.length} servers ${up === 1 ? "answers" : "answer"}${rest}.`);
+  }
 
   const shards = groups.flatMap(group => group.shards),
     isOne = shards.length === 1;
@@ -67,23 +78,33 @@ function explanation({ groups, events, time }, servers) {
   return sentences.join(" ");
 }
 
-function figures(values, servers) {
+function figures(round, servers) {
+  const values = [...round.servers.values()];
   const limit = maxmemory(values);
-  const answering = servers.filter(server => server.answers);
+  const answering = servers.filter(({ server }) => round.servers.has(server));
   const sizes = answering.map(({ keys, role, memory_bytes }) => ({
     keys,
     master: role === "master",
     memory: memory_bytes ?? 0,
   }));
   const keys = total("keys")(originals(sizes));
-  const figure = (label, value, note) => el("div", el("dt", label), el("dd", value, note && el("small", note)));
+  const figure = (label, kind, value, note) => {
+    const included = shortfall(round, kind);
+    return el(
+      "div",
+      el("dt", label),
+      el("dd", value, note && el("small", note)),
+      included && el("dd.partial", `only ${included}`),
+    );
+  };
+  const share = limit && ` ${Math.round((100 * memory(values)) / limit)}%`;
   return [
-    figure("Commands", format.rate(commands(values))),
-    figure("Latency p99", format.duration(highest("p99")(values))),
-    figure("Hit rate", format.percent(hitRate(values))),
-    figure("Memory", format.bytes(memory(values)), limit && ` ${Math.round((100 * memory(values)) / limit)}%`),
-    figure("Keys", format.count(keys)),
-    figure("Clients", format.count(total("clients")(values))),
+    figure("Commands", "servers", format.rate(commands(values))),
+    figure("Latency p99", "servers", format.duration(highest("p99")(values))),
+    figure("Hit rate", "servers", format.percent(hitRate(values))),
+    figure("Memory", "masters", format.bytes(memory(values)), share),
+    figure("Keys", "masters", format.count(keys)),
+    figure("Clients", "servers", format.count(total("clients")(values))),
   ];
 }
 

@@ -16,8 +16,10 @@ export function renderTables({ overview, servers }, history, selected) {
       .filter(([server]) => isShown(server))
       .map(([server, report]) => ({ server, ...report }));
   const showsServer = !selected && servers.length > 1;
-  const values = [...history.latest].filter(([server]) => isShown(server));
-  patch(byId("commands"), commandTimes(overview.commands, values));
+  const values = Object.keys(overview.commands)
+    .filter(isShown)
+    .map(server => [server, history.latest.get(server)]);
+  patch(byId("commands"), commandTimes(overview, values));
   patch(byId("hot-keys"), hotKeys(reportsOf(overview.hot_keys), overview.time, showsServer));
   patch(byId("big-keys"), bigKeys(reportsOf(overview.big_keys), overview.time, showsServer));
   patch(
@@ -60,7 +62,7 @@ function table(rows, ...columns) {
   );
 }
 
-const serverColumn = ["Server", "detail", row => row.server];
+const serverColumn = ["Server", "detail", row => el("span", row.server)];
 
 const allKeys = reports => reports.flatMap(({ server, keys }) => keys.map(key => ({ server, ...key })));
 const ranked = (keys, score) => keys.sort((a, b) => score(b) - score(a));
@@ -73,20 +75,21 @@ function errors(reports) {
   });
 }
 
-// `values` has the name and the latest values of each server to include. Replicated writes count once.
-function commandTimes(byServer, values) {
-  const counted = originals(values.map(([, own]) => own));
+// `values` has the name of each server to include, and its latest values if it answers. Replicated writes count once.
+function commandTimes({ commands: byServer, commands_seconds: seconds }, values) {
+  const counted = originals(values.map(([, own]) => own).filter(Boolean));
   const totals = new Map();
   for (const [server, own] of values) {
     for (const { name, calls, time, is_replicated } of byServer[server] ?? []) {
-      if (is_replicated && !counted.includes(own)) continue;
+      if (is_replicated && values.length > 1 && !counted.includes(own)) continue;
       const sum = totals.get(name) ?? { calls: 0, time: 0 };
       totals.set(name, { name, calls: sum.calls + calls, time: sum.time + time });
     }
   }
   const rows = ranked([...totals.values()], row => row.time).slice(0, COMMANDS_MAX);
+  const period = Math.abs(seconds - 60) < 5 ? "last minute" : `${Math.round(seconds)} s measured`;
   return [
-    el("header", el("h3", "Commands by time spent"), el("span.muted", "last minute")),
+    el("header", el("h3", "Commands by time spent"), el("span.muted", period)),
     rows.length
       ? table(
           rows,
@@ -140,7 +143,9 @@ function bigKeys(reports, now, showsServer) {
     ? `${scanned} keys scanned ${format.ago(now - Math.min(...results.map(({ time }) => time)))}`
     : `Scanning: ${scanned} of ${format.count(sum(report => report.total ?? report.scanned))} keys`;
   const nothing = results.length
-    ? "No keys found."
+    ? sum(report => report.scanned)
+      ? "The largest keys of the last scan no longer exist."
+      : "No keys found."
     : reports.some(report => !report.error)
       ? "Scanning…"
       : reports.length
@@ -166,6 +171,12 @@ function slowLog(servers, showsServer) {
     .flatMap(({ server, slow = [] }) => slow.map(entry => ({ server, ...entry })))
     .sort((a, b) => b.time - a.time || b.id - a.id)
     .slice(0, SLOW_COMMANDS_MAX);
+  const unread = servers.map(({ server, answers, slow_error }) => {
+    const why = answers ? slow_error : "the server cannot be sampled";
+    return { server, error: why && `not read, because ${why}` };
+  });
+  const failures = unread.filter(report => report.error).length;
+  const nothing = failures ? "The other servers report no slow commands." : "No slow commands are reported.";
   const slowest = Math.max(1, ...entries.map(entry => entry.us));
   return [
     heading("Slow log", entries.length > 0 && "Newest first"),
@@ -175,9 +186,10 @@ function slowLog(servers, showsServer) {
           ["Time", "plain", entry => format.moment(entry.time)],
           ["Command", "text", entry => el("code", entry.command)],
           showsServer && serverColumn,
-          ["Client", "detail", entry => entry.client],
+          ["Client", "detail", entry => el("span", entry.client)],
           ["Duration", "number", entry => [format.duration(entry.us / 1e6), meter(entry.us / slowest)]],
         )
-      : empty("No slow commands are reported."),
+      : empty(failures === servers.length ? "The slow log cannot be read." : nothing),
+    errors(unread),
   ];
 }

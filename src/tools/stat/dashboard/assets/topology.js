@@ -12,12 +12,13 @@ const FAILOVER = {
   pending: ["warning", "Failover pending"],
   blocked: ["critical", "Failover not possible"],
   manual: ["routine", "No automatic failover"],
+  unknown: ["routine", "Failover state unknown"],
 };
 const OTHERS = { cluster: "Nodes without slots", sentinel: "Sentinels", standalone: "Role unknown" };
 
 export function renderTopology({ overview, servers }, history, selected) {
   const versions = new Map(servers.map(server => [server.server, server.version]));
-  const context = { values: history.latest, versions, selected };
+  const context = { values: history.latest, versions, selected, now: overview.time };
   patch(
     byId("topology"),
     overview.groups.map(group => groupCard(group, context)),
@@ -26,6 +27,7 @@ export function renderTopology({ overview, servers }, history, selected) {
 
 function groupCard(group, context) {
   const { kind, name, shards, others, quorum } = group;
+  const isOutdated = group.outdated_seconds !== null;
   const voters = kind === "sentinel" ? "sentinels" : "voters";
   return el(
     "section.card",
@@ -34,8 +36,9 @@ function groupCard(group, context) {
       el("h2", name ? `Topology of ${name}` : "Topology"),
       quorum &&
         el("span.muted.quorum", `${quorum.reachable} of ${quorum.total} ${voters} reachable, ${quorum.needed} needed`),
+      isOutdated && el("span.partial", `Outdated: last seen at ${format.moment(context.now - group.outdated_seconds)}`),
     ),
-    kind === "cluster" && slotMap(shards),
+    kind === "cluster" && slotMap(shards, isOutdated),
     el(
       "div.shards",
       shards.map((shard, index) => shardCard(shard, index, kind, context)),
@@ -58,10 +61,10 @@ const slotCount = ranges => ranges.reduce((sum, [first, last]) => sum + last - f
 // A master has an obstacle if it does not answer or is marked as failed.
 const isDown = shard => Boolean(shard.master.obstacle);
 
-function slotMap(shards) {
+function slotMap(shards, isOutdated) {
   const segment = (shard, index) =>
     shard.slots.map(range =>
-      el(isDown(shard) ? "span.down" : "span", {
+      el(isOutdated ? "span.unknown" : isDown(shard) ? "span.down" : "span", {
         title: `Slots ${slotRange(range)}: ${shard.master.name}`,
         style: {
           left: `${(100 * range[0]) / SLOTS}%`,
@@ -82,7 +85,7 @@ function slotMap(shards) {
     el(
       "div.scale.muted",
       el("span", "0"),
-      el("span", faults.join(", ") || "All slots are assigned"),
+      el("span", isOutdated ? "The state of the slots is unknown" : faults.join(", ") || "All slots are assigned"),
       el("span", `${SLOTS - 1}`),
     ),
   );
@@ -111,7 +114,7 @@ function shardCard({ slots, master, replicas, failover }, index, kind, context) 
 
 function node(server, role, kind, { values, versions, selected }) {
   const own = values.get(server.name);
-  const tone = !server.is_up ? "critical" : server.obstacle ? "warning" : "healthy";
+  const [tone, remark] = condition(server);
   const content = [
     el(
       "span.title",
@@ -120,7 +123,7 @@ function node(server, role, kind, { values, versions, selected }) {
       role && el(`span.tag.${role}`, role),
       server.is_voter && kind === "cluster" && el("span.tag", "voter"),
     ),
-    server.obstacle && el(`span.facts.obstacle.${tone}`, format.sentence(server.obstacle)),
+    remark && el(`span.facts.obstacle.${tone}`, remark),
     el("span.facts", facts(server, role, own).filter(Boolean).join(" · ")),
     role === "master" && own?.maxmemory && meter(own.memory / own.maxmemory),
   ];
@@ -130,6 +133,13 @@ function node(server, role, kind, { values, versions, selected }) {
     title: `${format.version(versions.get(server.name) ?? "")}. Click to show only this server below.`,
   };
   return el("li", own ? el("button.node", attributes, content) : el("div.node", content));
+}
+
+// Returns the tone of a server, and what is wrong with it.
+function condition({ is_up, is_unknown, rejects, obstacle }) {
+  if (is_unknown) return ["routine", "State unknown"];
+  if (obstacle) return [is_up ? "warning" : "critical", format.sentence(obstacle)];
+  return rejects ? ["warning", "Runs, but rejects redis-stat"] : ["healthy", null];
 }
 
 function facts(server, role, own) {

@@ -57,6 +57,7 @@ impl<'a> View<'a> {
                 None => node.is("master") && node.slots > 0,
             },
             ..Instance::new(node.address.to_string(), member(node), node.has_failed())
+                .with_current_report(self.is_current)
         };
         let mut nodes: Vec<&Node> = self.cluster.nodes.iter().filter(|node| !node.is("handshake")).collect();
         nodes.sort_by_cached_key(|node| (node.ranges.first().copied(), node.address.to_string()));
@@ -95,6 +96,7 @@ impl<'a> View<'a> {
             others,
             quorum: Some(quorum),
             is_down: !self.cluster.info.is("cluster_state", "ok"),
+            outdated_since: (!self.is_current).then_some(self.sample.at),
         }
     }
 
@@ -120,7 +122,7 @@ impl<'a> View<'a> {
 
     fn failover(&self, node: &Node, master: &Instance, replicas: &[Instance], quorum: Quorum) -> Failover {
         if !self.is_current {
-            return Failover::Blocked("no monitored node of this cluster answers".to_owned());
+            return Failover::Unknown("no node of this cluster can be queried".to_owned());
         }
         // A failed master does not vote for its successor.
         let votes = quorum.reachable.saturating_sub(usize::from(master.is_voter && master.obstacle.is_none()));

@@ -32,7 +32,7 @@ pub fn group(members: &[&Member]) -> Group {
     let shards = by_root.iter().map(|(root, servers)| shard(root, servers, members)).collect();
     let others = others.into_iter().filter(|member| !by_root.contains_key(member.name.as_str()));
     let others = others.map(Instance::of).collect();
-    Group { kind: Kind::Standalone, name: None, shards, others, quorum: None, is_down: false }
+    Group { kind: Kind::Standalone, name: None, shards, others, quorum: None, is_down: false, outdated_since: None }
 }
 
 /// Returns the name of a replica's master. The replica may know a monitored master under another address; the port and
@@ -70,10 +70,12 @@ fn shard(root: &str, servers: &[&Known<'_>], members: &[&Member]) -> Shard {
     let replicas_of = |name: &str| -> Vec<&Known<'_>> {
         servers.iter().copied().filter(|server| server.master.as_deref() == Some(name)).collect()
     };
-    let is_linked = replicas_of(root).iter().any(|replica| replica.info.is("master_link_status", "up"));
+    let mut witnesses = replicas_of(root);
+    witnesses.retain(|replica| replica.member.current().is_some());
+    let is_linked = witnesses.iter().any(|replica| replica.info.is("master_link_status", "up"));
     let master = match members.iter().find(|member| member.name == root) {
         Some(member) => Instance::of(member),
-        None => Instance::new(root.to_owned(), None, !is_linked),
+        None => Instance::new(root.to_owned(), None, !is_linked).with_current_report(!witnesses.is_empty()),
     };
     let mut replicas = Vec::new();
     for server in servers {
@@ -94,7 +96,16 @@ fn shard(root: &str, servers: &[&Known<'_>], members: &[&Member]) -> Shard {
     } else {
         "no sentinel is known, so an administrator would have to promote a replica"
     };
-    Shard { slots: Vec::new(), master, replicas, failover: Failover::Manual(reason.to_owned()) }
+    let failover = if servers.iter().any(|server| server.info.is("cluster_enabled", "1")) {
+        Failover::Unknown(
+            "this is a cluster node, but redis-stat may not run CLUSTER INFO and CLUSTER NODES".to_owned(),
+        )
+    } else if servers.iter().all(|server| server.member.current().is_none()) {
+        Failover::Unknown("neither this master nor a replica of it can be queried".to_owned())
+    } else {
+        Failover::Manual(reason.to_owned())
+    };
+    Shard { slots: Vec::new(), master, replicas, failover }
 }
 
 /// Returns the replicas that `master` lists, except those in `monitored`.

@@ -3,6 +3,7 @@
 //! Invariants: each group is described by the sentinel that knows its latest failover.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use super::{Failover, Group, Instance, Kind, Quorum, Shard, address, last_info, sync_obstacle};
 use crate::stat::dashboard::sentinels::{MonitoredMaster, SentinelReport};
@@ -13,6 +14,7 @@ use crate::stat::info::Info;
 struct View<'a> {
     sentinel: &'a str,
     is_current: bool,
+    at: Option<Instant>,
     monitored: &'a MonitoredMaster,
 }
 
@@ -22,7 +24,7 @@ pub fn groups(members: &[Member], reports: &[(&str, &SentinelReport)]) -> Vec<Gr
     for &(sentinel, report) in reports {
         for monitored in &report.masters {
             let name = monitored.master.text("name").unwrap_or_default();
-            let view = View { sentinel, is_current: report.answers, monitored };
+            let view = View { sentinel, is_current: report.answers, at: report.at, monitored };
             if best.get(name).is_none_or(|known| rank(known) < rank(&view)) {
                 best.insert(name, view);
             }
@@ -34,7 +36,10 @@ pub fn groups(members: &[Member], reports: &[(&str, &SentinelReport)]) -> Vec<Gr
 impl View<'_> {
     fn group(&self, name: &str, members: &[Member], reports: &[(&str, &SentinelReport)]) -> Group {
         let MonitoredMaster { master: record, replicas, .. } = self.monitored;
-        let instance = |record: &Info| Instance::new(address_of(record), member_of(record, members), is_down(record));
+        let instance = |record: &Info| {
+            Instance::new(address_of(record), member_of(record, members), is_down(record))
+                .with_current_report(self.is_current)
+        };
         let master = instance(record);
         let replica = |record: &Info| {
             let is_unlinked = master.obstacle.is_none() && !record.is("master-link-status", "ok");
@@ -55,7 +60,7 @@ impl View<'_> {
             needed: (sentinels.len() / 2 + 1).max(record.number("quorum").unwrap_or(0.0) as usize),
         };
         let failover = if !self.is_current {
-            Failover::Blocked("no sentinel answers redis-stat".to_owned())
+            Failover::Unknown("no sentinel can be queried".to_owned())
         } else if has_flag(record, "failover_in_progress") {
             Failover::Pending("the sentinels are promoting a replica".to_owned())
         } else {
@@ -68,6 +73,7 @@ impl View<'_> {
             others: sentinels,
             quorum: Some(quorum),
             is_down: false,
+            outdated_since: self.at.filter(|_| !self.is_current),
         }
     }
 
@@ -75,7 +81,10 @@ impl View<'_> {
     fn sentinels(&self, members: &[Member], reports: &[(&str, &SentinelReport)]) -> Vec<Instance> {
         let instance = |name: &str, is_failed| {
             let member = members.iter().find(|member| member.name == name);
-            Instance { is_voter: true, ..Instance::new(name.to_owned(), member, is_failed) }
+            let report = reports.iter().find(|(queried, _)| *queried == name).map(|(_, report)| report);
+            let mut sentinel = Instance { is_voter: true, ..Instance::new(name.to_owned(), member, is_failed) };
+            sentinel.rejects |= report.is_some_and(|report| report.rejects);
+            sentinel.with_current_report(self.is_current || report.is_some())
         };
         let peer = |record: &Info| {
             let address = address_of(record);
@@ -83,14 +92,15 @@ impl View<'_> {
             match reports.iter().find(|(name, report)| *name == address || has_id(report)) {
                 // A sentinel that has never answered may only have rejected the password.
                 Some((name, report)) if !report.masters.is_empty() => {
-                    instance(name, is_down(record) || !report.answers)
+                    instance(name, is_down(record) || !(report.answers || report.rejects))
                 }
                 Some((name, _)) => instance(name, is_down(record)),
                 None => instance(&address, is_down(record)),
             }
         };
         let mut sentinels: Vec<Instance> = self.monitored.sentinels.iter().map(peer).collect();
-        sentinels.push(instance(self.sentinel, !self.is_current));
+        let rejects = reports.iter().any(|(name, report)| *name == self.sentinel && report.rejects);
+        sentinels.push(instance(self.sentinel, !self.is_current && !rejects));
         sentinels.sort_by(|a, b| a.name.cmp(&b.name));
         sentinels
     }
