@@ -131,6 +131,7 @@ fn one_node_does_not_pass_for_its_cluster() {
     master.call(&["CLUSTER", "MEET", "127.0.0.1", &other.port.to_string()]);
     browser.wait_for("#figures", "Keys 1 only 1 of 2 masters");
     nodes.remove(0);
+    browser.wait_for("#problems", "Connection refused");
     browser.wait_for("#topology", "Outdated: last seen at ");
     browser.wait_for("#connection", "No data");
     let topology = browser.text("#topology");

@@ -82,7 +82,7 @@ pub fn current_problems(member: &Member) -> Vec<Verdict> {
         let since = if seconds < 1.0 { String::new() } else { format!(", for {}", format_span(seconds)) };
         let prefix = match why {
             _ if why.starts_with("no answer") => "",
-            _ if is_rejection(why) => "cannot be sampled: ",
+            _ if is_login_error(why) => "cannot be sampled: ",
             _ => "no answer: ",
         };
         let what = format!("{prefix}{}{since}", why.trim_end_matches('.'));
