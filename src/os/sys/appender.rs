@@ -41,6 +41,8 @@ pub struct AppendResult {
     pub failure: Option<io::Error>,
     /// The result of the fsync. Also `Ok` if no fsync was requested or the write failed.
     pub synced: io::Result<()>,
+    /// Duration of the write.
+    pub write_ns: u64,
     /// Duration of the fsync.
     pub sync_ns: u64,
 }
@@ -100,12 +102,13 @@ impl Appender {
 fn work(queue: &Receiver<AppendRequest>, done: &Sender<AppendResult>, mut notifier: &File) {
     crash::use_alternate_stack();
     for AppendRequest { mut file, bytes, sync } in queue {
+        let received = clock::monotonic_ns();
         let (written, failure) = write_all_counted(&mut file, &bytes);
         let began = clock::monotonic_ns();
         let synced = if sync && failure.is_none() { fsync::data(&file) } else { Ok(()) };
-        let sync_ns = clock::monotonic_ns() - began;
+        let (write_ns, sync_ns) = (began - received, clock::monotonic_ns() - began);
         // Ignore a send error: if the event loop is gone, no client is waiting for the result.
-        let _ = done.send(AppendResult { file, bytes, written, failure, synced, sync_ns });
+        let _ = done.send(AppendResult { file, bytes, written, failure, synced, write_ns, sync_ns });
         // This fails only if the eventfd counter is full, in which case the event loop has already been woken.
         let _ = notifier.write(&1u64.to_ne_bytes());
     }

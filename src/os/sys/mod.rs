@@ -36,6 +36,7 @@ pub mod preload;
 pub mod process;
 pub mod procfs;
 pub mod random;
+pub mod scheduler;
 pub mod signals;
 pub mod socket;
 pub(crate) mod spake2;

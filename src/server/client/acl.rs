@@ -12,6 +12,7 @@
 
 mod files;
 
+use redstart_base::resp::Argv;
 use redstart_coordination::sentinel::HELLO_CHANNEL;
 use redstart_store::acl::log::{Context, Denial, Reason};
 use redstart_store::acl::selector::Selector;
@@ -20,7 +21,7 @@ use redstart_store::acl::{
     AccessLog, ChannelArg, CmdId, Commands, Databases, DbContext, Denied, KeyArg, Request, RuleContext, User, UserId,
     Users,
 };
-use redstart_store::call::{Args, ClientIndex, CmdError, DbId};
+use redstart_store::call::{Args, ClientIndex, ClientRef, CmdError, DbId};
 use redstart_store::command::spec::{PUBSUB, Spec, extract_keys};
 use redstart_store::config::{AclPubsubDefault, Config};
 use redstart_store::keyspace::Keyspace;
@@ -220,6 +221,14 @@ impl Registry {
 }
 
 impl Server {
+    /// Returns true if a client may run SLOWLOG GET, which shows the keys and addresses of other clients.
+    pub fn may_read_slow_log(&self, reader: ClientRef) -> bool {
+        let Some(client) = self.clients.get(reader.index).filter(|client| client.id == reader.id) else { return false };
+        let request = Argv::from_args(&[b"slowlog", b"get"]);
+        let (args, dbs) = (Args::of(&request), db_context(&self.ks, client.db));
+        self.registry.lookup(args).is_ok_and(|id| self.acl.check(&self.registry, client.user, dbs, id, args).is_ok())
+    }
+
     /// Rechecks permissions just before a command runs. Fails if the user lost permission after MULTI queued the
     /// command, or if the command is a SORT that would read keys the user cannot access.
     pub fn recheck_permissions(

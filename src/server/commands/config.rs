@@ -168,6 +168,7 @@ fn resetstat(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     srv.evict.reset_stats();
     srv.reset_defrag_stats();
     srv.event_loop.reset_stats();
+    srv.diagnostics.stalls.log.clear();
     srv.persistence.reset_stats();
     srv.registry.reset_stats();
     srv.reset_slot_costs();

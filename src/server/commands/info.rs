@@ -33,7 +33,7 @@ pub const INFO: ServerCommand = Command::new(
 fn info(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     // Peak memory is only sampled periodically. Update it now, so that INFO never reports a usage above the peak.
     srv.stats.peak_memory = srv.stats.peak_memory.max(srv.used_memory());
-    let text = info::generate(srv, call.args.from(1));
+    let text = info::generate(srv, call.args.from(1), Some(call.caller.client));
     call.reply.verbatim("txt", &text);
     Ok(())
 }

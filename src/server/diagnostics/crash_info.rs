@@ -17,7 +17,7 @@ pub fn register_crash_sections(srv: &Server) {
         clients(srv, |client_index| srv.clients[client_index].executing)
     });
     crash::register_section("INFO OUTPUT", srv, |srv| {
-        String::from_utf8_lossy(&info::generate(srv, [b"everything".as_slice()].into_iter())).replace('\r', "")
+        String::from_utf8_lossy(&info::generate(srv, [b"everything".as_slice()].into_iter(), None)).replace('\r', "")
     });
     crash::register_section("CLIENT LIST OUTPUT", srv, |srv| clients(srv, |_| true));
 }

@@ -1,12 +1,12 @@
-//! Per-call diagnostics: the slow log, the command logs, the latency monitor and MONITOR.
+//! Per-call diagnostics: the slow log, the command logs, the latency monitor, the stall log and MONITOR.
 //!
 //! After a call, this module decides which of them must record it. Their commands are in `commands/slowlog.rs` and
 //! `commands/latency.rs`.
 //!
 //! Invariants: `exec::call` comes here only if the call's duration reaches `Exec::slow_ticks` or its size reaches
 //! `Exec::large_bytes`. Each threshold is the minimum over all consumers: zero while a monitor is attached, slot
-//! statistics are enabled or hot keys are tracked, and the maximum value when nothing is enabled. Code that changes a
-//! consumer's settings must call `Server::refresh_diagnostics`.
+//! statistics are enabled or hot keys are tracked. Code that changes a consumer's settings
+//! must call `Server::refresh_diagnostics`.
 //!
 //! Counterpart in C Redis: the end of `call`, `slowlog.c`, `latency.c`, `replicationFeedMonitors`.
 
@@ -20,6 +20,7 @@ mod monitor;
 mod redact;
 mod report;
 pub mod slowlog;
+mod stalls;
 pub mod stats;
 
 pub use crash_info::register_crash_sections;
@@ -30,6 +31,7 @@ use redstart_os::sys::clock::{ns_to_ticks, ticks_to_ns, wall_us};
 use redstart_store::call::{Args, Caller, ClientIndex, ClientRef};
 use redstart_store::command::spec::{FAST, SKIP_SLOWLOG};
 use redstart_store::config::Config;
+use redstart_store::metrics::stall::Cause;
 
 use super::Server;
 use super::commands::client;
@@ -43,13 +45,14 @@ pub struct Diagnostics {
     pub large_requests: SlowLog,
     pub large_replies: SlowLog,
     pub latency: Latency,
+    pub stalls: stalls::Stalls,
     pub flush_log: flush_log::FlushLog,
     /// The current or last session of HOTKEYS.
     pub hotkeys: Option<Box<hotkeys::Session>>,
     pub metrics: metrics::Endpoint,
     /// Clients in MONITOR mode, in the order in which they attached.
     pub monitors: Vec<ClientRef>,
-    /// Minimum duration of a call that the slow log, the latency monitor or MONITOR needs to see. Unlike
+    /// Minimum duration of a call that a log, the latency monitor or MONITOR needs to see. Unlike
     /// `Exec::slow_ticks`, it is not lowered to zero for slot statistics and hot keys, which need every call.
     slow_ticks: u64,
 }
@@ -104,6 +107,13 @@ impl Diagnostics {
         }
     }
 
+    /// Reports work that has blocked the event loop for `us`, to the stall log and as a latency sample for `event`.
+    #[inline]
+    pub fn record_work(&mut self, config: &Config, cause: Cause, event: &'static str, us: u64) {
+        self.stalls.charge(cause, us);
+        self.record_latency(config, event, us);
+    }
+
     /// Records a latency sample for `event` if `us` reaches `latency-monitor-threshold`.
     pub fn record_latency(&mut self, config: &Config, event: &'static str, us: u64) {
         let threshold = config.latency_monitor_threshold;
@@ -134,19 +144,16 @@ impl Server {
     pub fn refresh_diagnostics(&mut self) {
         let (slower_than_us, threshold_ms) =
             (self.config.slowlog_log_slower_than, self.config.latency_monitor_threshold);
-        let mut least_us = u64::try_from(slower_than_us).unwrap_or(u64::MAX);
+        let mut least_us = u64::try_from(slower_than_us).unwrap_or(u64::MAX).min(stalls::CALL_MIN_US);
         if threshold_ms > 0 {
             least_us = least_us.min(threshold_ms.saturating_mul(1000));
         }
         if !self.diagnostics.monitors.is_empty() {
             least_us = 0;
         }
-        self.diagnostics.slow_ticks = match least_us {
-            u64::MAX => u64::MAX,
-            // Convert to nanoseconds with 999 instead of 1000. The slightly lower threshold ensures that no slow call
-            // is missed after the tick rate is recalibrated.
-            us => ns_to_ticks(us.saturating_mul(999)),
-        };
+        // Convert to nanoseconds with 999 instead of 1000. The slightly lower threshold ensures that no slow call is
+        // missed after the tick rate is recalibrated.
+        self.diagnostics.slow_ticks = ns_to_ticks(least_us * 999);
         let counts_slots = self.config.cluster_enabled && self.config.cluster_slot_stats_enabled;
         let needs_every_call = counts_slots || self.diagnostics.tracks_hot_keys();
         self.exec.slow_ticks = if needs_every_call { 0 } else { self.diagnostics.slow_ticks };
@@ -173,6 +180,7 @@ impl Server {
             return;
         }
         let us = ticks_to_ns(call.ticks) / 1000;
+        self.note_slow_call(call, us);
         let flags = self.registry.entry(call.command_id).spec.flags;
         let event = match call.first_run {
             false => latency::COMMAND_UNBLOCKING,

@@ -13,6 +13,7 @@ use redstart_store::config::Config;
 use redstart_store::keyspace::Keyspace;
 use redstart_store::keyspace::compact::CompactionThreshold;
 use redstart_store::keyspace::compression::PassReason;
+use redstart_store::metrics::stall::Cause;
 
 use crate::Server;
 use crate::diagnostics::latency;
@@ -178,7 +179,7 @@ impl Server {
             run()
         }
         let taken_us = ns_since(began) / 1000;
-        self.diagnostics.record_latency(&self.config, latency::ACTIVE_DEFRAG_CYCLE, taken_us);
+        self.diagnostics.record_work(&self.config, Cause::Defrag, latency::ACTIVE_DEFRAG_CYCLE, taken_us);
         if self.ks.compaction.is_running() {
             self.defrag.cpu_percent = self.defrag_effort();
             self.defrag.due_us = now_us + taken_us * 100 / u64::from(self.defrag.cpu_percent.max(1));

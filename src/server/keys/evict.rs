@@ -50,6 +50,7 @@ use redstart_store::config::{Config, MaxmemoryPolicy};
 use redstart_store::keyspace::db::KeyScope;
 use redstart_store::keyspace::evict::{Eviction, Policy, Rank};
 use redstart_store::keyspace::{Keyspace, Removal, RemovedValue, discard};
+use redstart_store::metrics::stall::Cause;
 
 use crate::Server;
 use crate::client::unread::{self, UnreadOutput};
@@ -296,7 +297,12 @@ impl Server {
             Some(excess) => {
                 let budget = self.start_budget(trigger);
                 let memory = self.evict_keys(excess, tolerated, &budget);
-                self.diagnostics.record_latency(&self.config, latency::EVICTION_CYCLE, us_since(budget.start));
+                self.diagnostics.record_work(
+                    &self.config,
+                    Cause::Eviction,
+                    latency::EVICTION_CYCLE,
+                    us_since(budget.start),
+                );
                 memory
             }
         };

@@ -14,6 +14,7 @@ use redstart_os::sys::clock::{Clock, ns_since, ticks, ticks_to_ns};
 use redstart_store::call::Effects;
 use redstart_store::config::Config;
 use redstart_store::keyspace::Keyspace;
+use redstart_store::metrics::stall::Cause;
 
 use crate::Server;
 use crate::diagnostics::latency;
@@ -193,7 +194,7 @@ impl Server {
             let spent = ticks().saturating_sub(start);
             self.stats.expire_ticks += spent;
             self.stats.expire_slices_cut += self.expiry.cut_short as u64;
-            self.diagnostics.record_latency(&self.config, latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
+            self.diagnostics.record_work(&self.config, Cause::Expiry, latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
         }
     }
 }

@@ -21,6 +21,7 @@ use redstart_os::sys::bio::Bio;
 use redstart_os::sys::clock;
 use redstart_os::sys::fork::ExitStatus;
 use redstart_os::sys::log::{Level, log_raw};
+use redstart_store::metrics::stall::Cause;
 
 use super::child::{ChildLabels, ChildPurpose, Reporter, describe_signal};
 use super::origin::SnapshotTarget;
@@ -98,8 +99,9 @@ impl Server {
         if status != ExitStatus::Code(0) {
             let began = clock::monotonic_ns();
             self.bio.remove_in_background(temp);
-            self.diagnostics.record_latency(
+            self.diagnostics.record_work(
                 &self.config,
+                Cause::Disk,
                 latency::RDB_UNLINK_TEMP_FILE,
                 (clock::monotonic_ns() - began) / 1000,
             );

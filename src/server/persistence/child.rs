@@ -25,6 +25,7 @@ use redstart_os::sys::huge_pages;
 use redstart_os::sys::log::{Level, log_raw};
 use redstart_store::config::Config;
 use redstart_store::config::values::OomScoreAdj;
+use redstart_store::metrics::stall::Cause;
 
 use super::aof::RewriteChild;
 use crate::Server;
@@ -174,7 +175,7 @@ impl Server {
         })?;
         let took_us = (clock::monotonic_ns() - began) / 1000;
         self.persistence.latest_fork_usec = took_us;
-        self.diagnostics.record_latency(&self.config, latency::FORK, took_us);
+        self.diagnostics.record_work(&self.config, Cause::Fork, latency::FORK, took_us);
         self.stats.total_forks += 1;
         Ok((pid, reader))
     }

@@ -136,6 +136,7 @@ impl Server {
     /// Runs the event loop until `EventLoop::exit` is set, and returns the exit code.
     pub fn run(&mut self) -> i32 {
         let _serving = fsync::forbid();
+        self.diagnostics.stalls.start(ticks());
         loop {
             if self.event_loop.exit.is_none() {
                 self.before_sleep();
@@ -166,8 +167,10 @@ impl Server {
 
     /// Waits up to `timeout_us` for events and handles them.
     pub fn serve_events(&mut self, timeout_us: u64) {
+        let slept_at = ticks();
+        self.end_timed_iteration(slept_at);
         if self.event_loop.awake_since != 0 {
-            let awake = ticks().saturating_sub(self.event_loop.awake_since);
+            let awake = slept_at.saturating_sub(self.event_loop.awake_since);
             self.event_loop.busy_ticks += awake;
             self.event_loop.longest_ticks = self.event_loop.longest_ticks.max(awake);
         }
@@ -175,6 +178,7 @@ impl Server {
             log::error!("Waiting for events failed: {}", reason(&error));
         }
         self.event_loop.awake_since = ticks();
+        self.begin_timed_iteration(slept_at, self.event_loop.awake_since, timeout_us);
         self.event_loop.iterations += 1;
         self.clock.refresh();
         self.capture_lease_deadline();

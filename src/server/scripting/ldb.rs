@@ -24,6 +24,7 @@ use redstart_os::sys::signals;
 use redstart_script::cache::{Retention, digest};
 use redstart_script::debugger::{Console, Debugger};
 use redstart_store::call::{Call, ClientRef, CmdError, CmdResult};
+use redstart_store::metrics::stall::Cause;
 
 use super::ScriptMode;
 use crate::Server;
@@ -207,7 +208,7 @@ impl Server {
             CmdError::text(format!("ERR Fork() failed: can't run EVAL in debugging mode: {}", reason(&error)))
         })?;
         let took_us = (clock::monotonic_ns() - began) / 1000;
-        self.diagnostics.record_latency(&self.config, latency::FORK, took_us);
+        self.diagnostics.record_work(&self.config, Cause::Fork, latency::FORK, took_us);
         self.stats.total_forks += 1;
         self.ldb.children.push(pid);
         // From here on, only the forked debugging child uses the client's connection.

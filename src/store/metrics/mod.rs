@@ -11,6 +11,7 @@ mod families;
 pub mod info;
 pub mod lag;
 mod names;
+pub mod stall;
 mod text;
 
 pub use families::render;

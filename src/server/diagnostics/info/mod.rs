@@ -21,6 +21,7 @@ mod writer;
 pub use writer::InfoWriter;
 
 use redstart_modules::state::State;
+use redstart_store::call::ClientRef;
 use redstart_store::config::module::Module;
 
 use crate::Server;
@@ -82,8 +83,12 @@ fn restart(srv: &Server, out: &mut InfoWriter) {
 }
 
 /// Returns the requested sections in table order, or the default sections if none is requested. Unknown names are
-/// ignored.
-pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Clone) -> Vec<u8> {
+/// ignored. `reader` is the client that gets the report.
+pub fn generate<'a>(
+    srv: &Server,
+    requested: impl Iterator<Item = &'a [u8]> + Clone,
+    reader: Option<ClientRef>,
+) -> Vec<u8> {
     let names = |word: &str| requested.clone().any(|a| a.eq_ignore_ascii_case(word.as_bytes()));
     let all = names("all") || names("everything");
     let default = names("default") || requested.clone().next().is_none();
@@ -110,6 +115,12 @@ pub fn generate<'a>(srv: &Server, requested: impl Iterator<Item = &'a [u8]> + Cl
     if srv.sentinel.is_none() && names("restart") {
         out.section("Restart");
         restart(srv, &mut out);
+    }
+    // Only its name selects this section, because it can be long. Its keys and clients are those of the slow log.
+    if names("stalls") {
+        out.section("Stalls");
+        let shows_clients = reader.is_some_and(|reader| srv.may_read_slow_log(reader));
+        srv.diagnostics.stalls.write_info(shows_clients, &mut out);
     }
     // Omit the `tls` section if no certificate is configured.
     if !srv.tls.certificates.is_empty() && (all || default || names("tls")) {

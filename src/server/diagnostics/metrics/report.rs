@@ -74,7 +74,7 @@ pub fn replication_offsets(replication: &Replication) -> Option<(u64, u64)> {
 /// Returns the server's metrics in the Prometheus text format. `pending_s` is the age of the oldest replication offset
 /// that is not applied yet.
 pub fn render(srv: &Server, pending_s: f64) -> Vec<u8> {
-    let mut text = info::generate(srv, SECTIONS.iter().map(|name| name.as_bytes()));
+    let mut text = info::generate(srv, SECTIONS.iter().map(|name| name.as_bytes()), None);
     text.extend(error_counts(&srv.stats));
     let info = Info::parse(&text);
     let cluster = srv.cluster.is_some().then(|| Info::parse(srv.cluster_info().as_bytes()));

@@ -22,6 +22,7 @@ use redstart_store::aof::checksum::HEADER;
 use redstart_store::aof::journal::{AofDir, AofOffset, Journal};
 use redstart_store::aof::manifest::{self, Manifest, ManifestError};
 use redstart_store::config::Config;
+use redstart_store::metrics::stall::Cause;
 
 use super::super::rdb::Snapshot;
 use super::incr_file::{IncrFile, checksum_path, remove_if_exists};
@@ -260,7 +261,7 @@ impl Diagnostics {
     pub(super) fn aof_file_size(&mut self, config: &Config, path: &Path) -> io::Result<u64> {
         let began = clock::monotonic_ns();
         let size = std::fs::metadata(path).map(|meta| meta.len());
-        self.record_latency(config, latency::AOF_FSTAT, (clock::monotonic_ns() - began) / 1000);
+        self.record_work(config, Cause::Disk, latency::AOF_FSTAT, (clock::monotonic_ns() - began) / 1000);
         size
     }
 }

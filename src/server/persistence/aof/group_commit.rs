@@ -22,6 +22,7 @@ use redstart_os::sys::bio::JobKind;
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::{clock, files};
 use redstart_store::config::AppendFsync;
+use redstart_store::metrics::stall::Cause;
 
 use super::commit_delay::CommitPacer;
 use super::pending_acks::PendingAcks;
@@ -353,7 +354,13 @@ impl Server {
         if !self.persistence.aof.group_commit.in_progress() {
             return;
         }
-        match self.persistence.aof.group_commit.appender.as_ref().and_then(Appender::wait) {
+        let began = clock::ticks();
+        let result = self.persistence.aof.group_commit.appender.as_ref().and_then(Appender::wait);
+        // `complete_batch` reports the duration of any other batch.
+        if self.persistence.aof.group_commit.current.as_ref().is_some_and(|batch| batch.timed_out) {
+            self.diagnostics.stalls.charge(Cause::Disk, clock::ns_since(began) / 1000);
+        }
+        match result {
             Some(result) => self.complete_batch(result),
             None => {
                 // How much of the batch reached the file is unknown. Treat this as a failed fsync, so that the AOF is
@@ -369,7 +376,11 @@ impl Server {
 
     /// Processes the result of a batch from the writer thread.
     fn complete_batch(&mut self, result: AppendResult) {
-        let AppendResult { file, mut bytes, written, failure, mut synced, sync_ns } = result;
+        let AppendResult { file, mut bytes, written, failure, mut synced, write_ns, sync_ns } = result;
+        // Replies have waited for the whole write, unless the batch has timed out.
+        let batch = self.persistence.aof.group_commit.current.as_ref();
+        let waited_ns = if batch.is_some_and(|batch| batch.timed_out) { HOLD_NS } else { write_ns };
+        self.diagnostics.stalls.charge_background(Cause::Disk, waited_ns / 1000);
         let aof = &mut self.persistence.aof;
         if let Some(incr) = aof.journal.current_incr_mut() {
             incr.return_writer_handle(file);

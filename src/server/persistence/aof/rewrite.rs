@@ -22,6 +22,7 @@ use redstart_os::sys::{clock, notify};
 use redstart_store::aof::journal::{BaseOptions, JournalError, Step, UpdateOutcome};
 use redstart_store::call::Caller;
 use redstart_store::config::Config;
+use redstart_store::metrics::stall::Cause;
 
 use super::super::child::{ChildLabels, ChildPurpose, Reporter, describe_signal};
 use super::super::rdb::{SaveError, Snapshot};
@@ -480,7 +481,12 @@ impl Server {
             );
         }
         let applied = self.persistence.aof.apply_update(&self.bio, &self.config, result);
-        self.diagnostics.record_latency(&self.config, latency::AOF_RENAME, (clock::monotonic_ns() - began) / 1000);
+        self.diagnostics.record_work(
+            &self.config,
+            Cause::Disk,
+            latency::AOF_RENAME,
+            (clock::monotonic_ns() - began) / 1000,
+        );
         applied.inspect_err(|_| self.persistence.aof.remove_unreplaced_generation(&self.bio))?;
         self.base_installed(&base);
         self.persistence.aof.unlock_previous_dir(&mut self.event_loop.locks, old);

@@ -16,6 +16,7 @@ use redstart_os::sys::bio::{Bio, Job, JobKind};
 use redstart_os::sys::clock::{ns_since, ticks};
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::config::AppendFsync;
+use redstart_store::metrics::stall::Cause;
 
 use super::incr_file::AppendError;
 use super::update::DIR_SYNC_FAILED;
@@ -117,7 +118,7 @@ impl Server {
             _ => latency::AOF_WRITE_ALONE,
         };
         self.diagnostics.record_latency(&self.config, event, spent_us);
-        self.diagnostics.record_latency(&self.config, latency::AOF_WRITE, spent_us);
+        self.diagnostics.record_work(&self.config, Cause::Disk, latency::AOF_WRITE, spent_us);
         let whole = self.on_aof_appended(&bytes, appended);
         if whole && bytes.capacity() <= MAX_REUSED_BUFFER {
             bytes.clear();
@@ -152,7 +153,9 @@ impl Server {
         let _exempt = fsync::allow(Exemption::AppendfsyncAlways);
         if !self.persistence.aof.journal.earlier_files_synced() {
             // Wait for the background fsync of the previous INCR file, which is still pending.
+            let began = ticks();
             self.bio.drain(JobKind::Fsync);
+            self.diagnostics.stalls.charge(Cause::Fsync, ns_since(began) / 1000);
             self.poll_background_fsyncs();
         }
         let began = ticks();
@@ -168,6 +171,7 @@ impl Server {
     /// Records the result of an fsync that covers the first `size` bytes of the INCR file, which end at AOF offset
     /// `upto`.
     pub(super) fn on_aof_synced(&mut self, synced: io::Result<()>, (size, upto): (u64, AofOffset), spent_ns: u64) {
+        self.diagnostics.stalls.charge_background(Cause::Fsync, spent_ns / 1000);
         let now = self.clock.mono_secs();
         let aof = &mut self.persistence.aof;
         let Some(incr) = aof.journal.current_incr_mut() else { return };
