@@ -27,6 +27,7 @@ mod prometheus;
 mod sample;
 mod sentinel;
 mod serve;
+mod slowness;
 mod stalls;
 mod table;
 mod verdicts;
@@ -159,6 +160,7 @@ fn screen(options: &Options) -> Screen {
 fn fleet(options: &Options) -> Fleet {
     let wants = SampleOptions {
         for_page: options.has_page(),
+        stalls: options.has_page() || options.mode == Mode::Doctor,
         details: options.listen.is_some() || options.output == Output::Prometheus,
     };
     let mut fleet = Fleet::new(options.servers.clone(), options.cluster, wants);

@@ -13,5 +13,6 @@ mod modes;
 mod page;
 mod program;
 mod scrape;
+mod stalls;
 mod table;
 mod web;

@@ -11,7 +11,7 @@ fn latency_names_the_slow_part() {
     let mut client = server.client();
     wait_until("the slow command", || {
         client.call(&["DEBUG", "SLEEP", "0.2"]);
-        running.out().contains("? command: debug took up to 2")
+        running.out().contains("? command: DEBUG from 127.0.0.1:")
     });
     assert!(running.out().lines().all(|line| line.chars().count() <= 80), "{}", running.out());
     let result = run(&format!("latency 127.0.0.1:{} 0.1 1", free_port()));

@@ -13,6 +13,7 @@ mod history;
 mod hot_keys;
 mod problems;
 mod sentinels;
+mod stalls;
 mod timeline;
 mod topology;
 mod workers;
@@ -108,6 +109,7 @@ impl Dashboard {
             "series": SERIES.iter().map(|(name, _)| *name).collect::<Vec<_>>(),
             "status": problems::status(&fleet.members, &groups),
             "groups": groups.iter().map(Group::json).collect::<Vec<_>>(),
+            "stalls": stalls::json(&fleet.members),
             "events": self.timeline.json(),
             "commands": self.commands.json(),
             "hot_keys": self.hot_keys.as_ref().map(|workers| by_server(workers.reports())),

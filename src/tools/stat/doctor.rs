@@ -14,17 +14,18 @@ use std::time::Duration;
 
 use redstart_os::sys::clock::wall_us;
 use redstart_os::sys::kernel::{self, KernelChecks};
+use redstart_store::metrics::stall::Cause;
 
 use super::check::Status;
 use super::fleet::Member;
 use super::info::Info;
 use super::metrics::{SamplePair, Unit, format_short, format_span};
 use super::options::Options;
-use super::sample::{Cluster, Connection, string_reply};
+use super::sample::{Cluster, Connection, Sample, string_reply};
 use super::sentinel::SentinelConnection;
 use super::table::{server_summary, wrapped};
 use super::verdicts::{Level, Verdict, by_subject, current_problems};
-use super::{ExitError, POLL_TIMEOUT, Screen, backlog, fleet, screen, write_report};
+use super::{ExitError, POLL_TIMEOUT, Screen, backlog, fleet, screen, slowness, write_report};
 use crate::cli::reply::Reply;
 use crate::collector::{self, Settings};
 use crate::connection::{Endpoint, Server};
@@ -236,14 +237,17 @@ fn diagnose_server(
     let limit = process.and_then(|process| kernel::memory_limit_of(&process));
     let is_examined = is_local && !is_sentinel;
     let kernel = if is_examined { kernel_settings(&kernel::kernel_checks(), settings) } else { Vec::new() };
+    let (disk_stalls, mut speed) = stalls(pair.now, settings);
+    let has_stalls = !disk_stalls.is_empty();
+    speed.extend(debug_logging(settings));
     let mut urgent = by_subject(pair);
     let mut good = vec!["answers"];
     for (subject, is_known, additional) in [
-        ("disk", is_known, disk(info, settings)),
+        ("disk", is_known, [disk(info, settings), disk_stalls].concat()),
         ("replication", is_known, replication(pair, settings)),
         ("memory", !is_sentinel, memory(info, limit)),
         ("clients", true, Vec::new()),
-        ("speed", is_known, speed(pair, settings)),
+        ("speed", is_known && !has_stalls, speed),
         ("cluster", pair.now.cluster.is_some(), Vec::new()),
         ("masters", is_sentinel, Vec::new()),
         ("access", is_known, [access(settings, settings.default_user), bus_access(&pair.now.info), denials].concat()),
@@ -402,42 +406,23 @@ fn bus_access(info: &Info) -> Vec<Verdict> {
     found.map(|(what, remedy)| Verdict::new(Level::Warning, what, remedy)).collect()
 }
 
-fn speed(pair: &SamplePair<'_>, settings: &Settings) -> Vec<Verdict> {
-    let mut found = Vec::new();
-    let info = &pair.now.info;
-    if let Some(us) = info.number("latest_fork_usec").filter(|us| *us > 100_000.0) {
-        let what = format!("the last fork blocked the server for {}", format_short(Unit::Seconds, us / 1e6));
-        found.push(Verdict::new(Level::Warning, what, slow_fork_remedy(info, settings)));
+/// Returns the findings on stalls: those that the disk has caused, and the others.
+fn stalls(sample: &Sample, settings: &Settings) -> (Vec<Verdict>, Vec<Verdict>) {
+    let (mut disk, mut others) = (Vec::new(), Vec::new());
+    for (cause, verdict) in slowness::summary(sample) {
+        if matches!(cause, Cause::Fsync | Cause::Disk) { &mut disk } else { &mut others }.push(verdict);
     }
-    if let Some((name, us)) =
-        pair.now.durations.as_ref().ok().and_then(|all| all.slowest()).filter(|(_, us)| *us > 100_000)
-    {
-        let what = format!(
-            "{name} has taken up to {} since startup, blocking all other clients",
-            format_short(Unit::Seconds, us as f64 / 1e6)
-        );
-        found.push(Verdict::new(
-            Level::Warning,
-            what,
-            "SLOWLOG GET shows the keys; use SCAN instead of KEYS, and UNLINK instead of DEL",
-        ));
+    if let Some(limits) = &sample.stalls.limits {
+        let waits_for_disk = sample.info.is("aof_enabled", "1") && settings.is("appendfsync", "always");
+        let found = if limits.hides_disk && waits_for_disk { &mut disk } else { &mut others };
+        found.push(Verdict::new(Level::Note, &limits.what, limits.remedy));
     }
-    if settings.is("loglevel", "debug") {
-        found.push(Verdict::new(Level::Warning, "debug logging is on (loglevel debug)", "CONFIG SET loglevel notice"));
-    }
-    found
+    (disk, others)
 }
 
-/// Huge pages shorten a fork, because the kernel has fewer page table entries to copy.
-fn slow_fork_remedy(info: &Info, settings: &Settings) -> &'static str {
-    if settings.is("huge-pages", "no") {
-        "run CONFIG SET huge-pages yes, or take snapshots on a replica"
-    } else if info.is("mem_huge_pages", "0") {
-        "take snapshots on a replica, or let the server use huge pages, which needs Linux 6.1 and transparent huge \
-         pages set to madvise"
-    } else {
-        "take snapshots on a replica, or split the data over smaller servers"
-    }
+fn debug_logging(settings: &Settings) -> Option<Verdict> {
+    let what = "debug logging is on (loglevel debug)";
+    settings.is("loglevel", "debug").then(|| Verdict::new(Level::Warning, what, "CONFIG SET loglevel notice"))
 }
 
 fn kernel_settings(checks: &KernelChecks, settings: &Settings) -> Vec<Verdict> {
@@ -567,14 +552,6 @@ mod tests {
         ] {
             assert_eq!(levels(&access(&settings(text), Some(user))), expected, "{text} {user:?}");
         }
-    }
-
-    #[test]
-    fn slow_fork_remedy_recommends_huge_pages_where_they_are_unused() {
-        let unused = info("mem_huge_pages:0");
-        assert!(slow_fork_remedy(&unused, &settings("huge-pages:no")).contains("huge-pages yes"));
-        assert!(slow_fork_remedy(&unused, &settings("huge-pages:yes")).contains("madvise"));
-        assert!(!slow_fork_remedy(&info("mem_huge_pages:2097152"), &settings("huge-pages:yes")).contains("huge"));
     }
 
     #[test]

@@ -89,13 +89,6 @@ impl Durations {
         bucket.map(|(upto, _)| upto)
     }
 
-    /// Returns the command with the slowest call, and that call's duration in microseconds.
-    pub fn slowest(&self) -> Option<(&str, u64)> {
-        let greatest = |buckets: &BTreeMap<u64, u64>| buckets.iter().rev().find(|(_, calls)| **calls > 0).map(|p| *p.0);
-        let all = self.0.iter().filter(|(name, _)| !is_monitoring_command(name));
-        all.filter_map(|(name, buckets)| Some((name.as_str(), greatest(buckets)?))).max_by_key(|(_, upto)| *upto)
-    }
-
     /// Returns each command with its histogram.
     pub fn commands(&self) -> impl Iterator<Item = (&str, &BTreeMap<u64, u64>)> {
         self.0.iter().map(|(name, buckets)| (name.as_str(), buckets))
@@ -127,7 +120,6 @@ mod tests {
         // 98 GETs up to 2 us, 100 SETs up to 16 us and 2 GETs up to 8,454 us. INFO is excluded.
         let percentiles = [49.0, 50.0, 99.0, 99.5, 100.0].map(|percent| since.percentile(percent).unwrap());
         assert_eq!(percentiles, [2, 16, 16, 8454, 8454]);
-        assert_eq!(since.slowest(), Some(("get", 8454)));
         assert_eq!(now.since(&now).percentile(99.0), None);
     }
 

@@ -1,4 +1,4 @@
-//! The `latency` mode: compares round-trip time with the server's execution time and names the slow part.
+//! The `latency` mode: measures round trips, and names the cause of each slow interval.
 //!
 //! Sends PING to each server about 100 times per second and shows the result next to the server's own statistics for
 //! the same interval.
@@ -12,10 +12,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use redstart_base::resp::reader::Element;
+use redstart_os::sys::scheduler::ThreadStats;
 
 use super::metrics::{SamplePair, Unit, format_short};
 use super::options::Options;
 use super::sample::{Connection, Sample, SampleOptions};
+use super::slowness::{self, RoundTrips};
 use super::stalls::StallMonitor;
 use super::table::wrapped;
 use super::{DEFAULT_INTERVAL, ExitError, Screen, bars, screen, servers, time_of_day};
@@ -25,90 +27,36 @@ use crate::printable;
 
 /// The pause between two PINGs.
 const PING_INTERVAL: Duration = Duration::from_millis(10);
-/// The thresholds for a slow median round trip and for a single slow round trip, in seconds.
-const SLOW_MEDIAN_S: f64 = 0.001;
-const SLOW_MAX_S: f64 = 0.01;
 
 /// The measurements of one server in one interval.
 struct Row {
     server: usize,
     begun: Instant,
     trips: Latencies,
+    local_waits: LocalWaits,
     before: Option<Sample>,
     now: Result<Sample, String>,
 }
 
-#[derive(Clone, Debug, PartialEq)]
-enum Cause {
-    Fast,
-    /// The latency is caused by a slow command. Holds its name and the upper bound of its duration in microseconds.
-    Command(String, u64),
-    /// The latency is caused by the machine that runs redis-stat, which stalled for this many seconds.
-    Machine(f64),
-    Queue,
-    Network,
-    /// The cause of the latency is unknown, because this server version does not report per-command durations.
-    Unclear,
+/// How long the measuring thread has waited for a CPU during its PINGs, in microseconds.
+#[derive(Default)]
+struct LocalWaits {
+    total: u64,
+    longest: u64,
 }
 
-impl Cause {
-    /// Determines the cause of high latency from the `median` and `max` round-trip times, in seconds. `local_stall` is
-    /// the longest stall of the local machine, if it was measured.
-    fn of(median: f64, max: f64, local_stall: Option<f64>, pair: &SamplePair<'_>) -> Cause {
-        let trip = match (median >= SLOW_MEDIAN_S, max >= SLOW_MAX_S) {
-            (true, _) => median,
-            (_, true) => max,
-            _ => return Cause::Fast,
-        };
-        let durations = pair.durations();
-        // LATENCY HISTOGRAM has power-of-two buckets, so a command's duration is known only to within a factor of two.
-        let slowest = durations
-            .as_ref()
-            .and_then(|durations| durations.slowest())
-            .filter(|(_, us)| *us as f64 / 1e6 >= trip / 2.0);
-        match slowest {
-            Some((name, us)) => Cause::Command(name.to_owned(), us),
-            None if local_stall.is_some_and(|local_stall| local_stall >= trip / 2.0) => {
-                Cause::Machine(local_stall.unwrap_or_default())
-            }
-            None if pair.busy().is_some_and(|busy| busy >= 80.0) => Cause::Queue,
-            None if durations.is_none() => Cause::Unclear,
-            None => Cause::Network,
+impl Row {
+    /// `local_stall` is the longest stall of the local machine in seconds, if it was measured.
+    fn round_trips(&self, local_stall: Option<f64>) -> RoundTrips {
+        let (count, us) = (self.trips.count() as f64, |ns: u64| ns as f64 / 1e3);
+        RoundTrips {
+            count,
+            min: us(self.trips.min()),
+            median: us(self.trips.percentile(50.0).ns),
+            max: us(self.trips.max()),
+            local_median: self.local_waits.total as f64 / count.max(1.0),
+            local_max: (self.local_waits.longest as f64).max(local_stall.unwrap_or(0.0) * 1e6),
         }
-    }
-
-    fn word(&self) -> &'static str {
-        match self {
-            Cause::Fast => "quick",
-            Cause::Command(..) => "command",
-            Cause::Machine(_) => "machine",
-            Cause::Queue => "queue",
-            Cause::Network => "network",
-            Cause::Unclear => "slow",
-        }
-    }
-
-    fn explanation(&self) -> Option<String> {
-        Some(match self {
-            Cause::Fast => return None,
-            Cause::Command(name, us) => {
-                let took = format_short(Unit::Seconds, *us as f64 / 1e6);
-                format!("command: {name} took up to {took} and blocked all other clients; see SLOWLOG GET")
-            }
-            Cause::Machine(seconds) => {
-                let stall = format_short(Unit::Seconds, *seconds);
-                format!("machine: the local machine stalled for up to {stall}, so the server may not be the cause")
-            }
-            Cause::Queue => "queue: each command is fast, but the server is saturated; spread the load".to_owned(),
-            Cause::Network => {
-                "network: the server itself was fast. The time was lost in the network, or the client or \
-                 server machine is busy; --intrinsic checks the local machine"
-                    .to_owned()
-            }
-            Cause::Unclear => {
-                "slow: servers before 7.0 do not report command durations; SLOWLOG GET may show the cause".to_owned()
-            }
-        })
     }
 }
 
@@ -124,7 +72,7 @@ pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let machine = options.intrinsic.then(StallMonitor::start);
     let mut report =
         Report { screen: screen(options), names, machine, verbose: options.verbose, logscale: options.logscale };
-    let (mut causes, mut printed, mut has_answered) = (vec![Cause::Fast; servers.len()], 0, false);
+    let (mut causes, mut printed, mut has_answered) = (vec![None; servers.len()], 0, false);
     for row in rows {
         if printed % 20 == 0 {
             report.header(out)?;
@@ -180,30 +128,42 @@ impl Report {
         )
     }
 
-    /// Prints one row. `cause` holds the cause of high latency found in the previous interval, and is updated.
-    fn row(&mut self, row: &Row, cause: &mut Cause, out: &mut dyn Write) -> io::Result<()> {
+    /// Prints one row. `cause` holds what the server's previous row has named, and is updated.
+    fn row(&mut self, row: &Row, cause: &mut Option<String>, out: &mut dyn Write) -> io::Result<()> {
         let (name, first) = (&self.names[row.server], self.first_column_width());
         let end = name.chars().skip(name.chars().count().saturating_sub(first)).collect::<String>();
         let head = if self.is_single() { time_of_day() } else { format!("{end:<first$}") };
         let now = match &row.now {
             Ok(now) => now,
-            Err(why) => return writeln!(out, "{head}! no answer: {}", printable(why.as_bytes())),
+            Err(why) => {
+                // A long stall can be the reason, so the next row lists the earlier stalls again.
+                *cause = None;
+                return writeln!(out, "{head}! no answer: {}", printable(why.as_bytes()));
+            }
         };
         let pair = SamplePair { now, before: row.before.as_ref() };
         let local_stall = self.machine.as_mut().map(|machine| machine.worst_since(row.begun).as_secs_f64());
-        let found =
-            Cause::of(ns_to_seconds(row.trips.percentile(50.0).ns), ns_to_seconds(row.trips.max()), local_stall, &pair);
         let stall =
             local_stall.map_or(String::new(), |seconds| format!(" {:>5}", format_short(Unit::Seconds, seconds)));
-        writeln!(out, "{head} {}{stall} {}", format_stats(&row.trips, &pair, self.shows_p999()), found.word())?;
-        // Explain the cause of the latency only when it differs from that of the previous interval.
-        if found.word() != cause.word() {
-            let text = found.explanation().map(|text| printable(text.as_bytes()));
-            for line in text.iter().flat_map(|text| wrapped(text, self.screen.columns - 2)) {
-                writeln!(out, "? {line}")?;
-            }
+        let found = row.round_trips(local_stall).explain(&pair);
+        let word = found.as_ref().map_or("quick", |found| found.word);
+        writeln!(out, "{head} {}{stall} {word}", format_stats(&row.trips, &pair, self.shows_p999()))?;
+        let mut notes = Vec::new();
+        if let (None, Some(before)) = (&cause, &row.before) {
+            let earlier = slowness::summary(before).into_iter();
+            notes.extend(earlier.map(|(_, verdict)| format!("earlier, {}; {}", verdict.problem, verdict.remedy)));
         }
-        *cause = found;
+        // A cause is explained again only if it concerns another call.
+        let subject = match &found {
+            Some(found) if matches!(word, "command" | "script") => found.what.split(" from ").next().unwrap_or(word),
+            _ => word,
+        };
+        if cause.replace(subject.to_owned()).as_deref() != Some(subject) {
+            notes.extend(found.as_ref().map(|found| format!("{word}: {}; {}", found.what, found.remedy)));
+        }
+        for line in notes.iter().flat_map(|text| wrapped(&printable(text.as_bytes()), self.screen.columns - 2)) {
+            writeln!(out, "? {line}")?;
+        }
         if self.verbose {
             let buckets = row
                 .trips
@@ -246,24 +206,30 @@ fn format_stats(trips: &Latencies, pair: &SamplePair<'_>, with_p999: bool) -> St
 /// Measures one server until the receiver of `rows` is dropped.
 fn measure(number: usize, server: Server, interval: Duration, rows: &Sender<Row>) {
     let (mut conn, mut before) = (Connection::new(server), None);
+    let wants = SampleOptions { stalls: true, ..SampleOptions::default() };
+    let scheduler = ThreadStats::of_this_thread();
+    let waited_us = || scheduler.read().map_or(0, |times| times.waited_us);
     loop {
         let (mut trips, begun) = (Latencies::new(2), Instant::now());
-        let mut failed = None;
+        let (mut failed, mut local_waits) = (None, LocalWaits::default());
         if before.is_none() {
-            match conn.sample(SampleOptions::default()) {
+            match conn.sample(wants) {
                 Ok(sample) => before = Some(sample),
                 Err(why) => failed = Some(why),
             }
         }
         while begun.elapsed() < interval {
             if failed.is_none() {
-                let sent_at = Instant::now();
+                let (waited_before, sent_at) = (waited_us(), Instant::now());
                 match conn.call(&[b"PING"]).as_deref().map(elements).as_deref() {
                     Ok([Element::Status(_)]) => trips.record(sent_at.elapsed().as_nanos() as u64, 1),
                     Ok([Element::Error(text)]) => failed = Some(String::from_utf8_lossy(text).into_owned()),
                     Ok(_) => failed = Some("unexpected reply to PING".to_owned()),
                     Err(why) => failed = Some(why.to_string()),
                 }
+                let waited = waited_us().saturating_sub(waited_before);
+                local_waits =
+                    LocalWaits { total: local_waits.total + waited, longest: local_waits.longest.max(waited) };
             }
             thread::sleep(PING_INTERVAL.min(interval.saturating_sub(begun.elapsed())));
         }
@@ -272,42 +238,12 @@ fn measure(number: usize, server: Server, interval: Duration, rows: &Sender<Row>
                 conn.disconnect();
                 Err(why)
             }
-            None => conn.sample(SampleOptions::default()),
+            None => conn.sample(wants),
         };
         let next = now.as_ref().ok().cloned();
-        if rows.send(Row { server: number, begun, trips, before: before.take(), now }).is_err() {
+        if rows.send(Row { server: number, begun, trips, local_waits, before: before.take(), now }).is_err() {
             return;
         }
         before = next;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::metrics::tests::two_samples;
-    use super::*;
-    use crate::stat::durations::Durations;
-
-    fn cause(p99: f64, most: f64, busy_seconds: f64, slowest_us: Option<u64>) -> Cause {
-        let now = format!("used_cpu_user:{busy_seconds} used_cpu_sys:0");
-        let [mut before, mut now] = two_samples("used_cpu_user:0 used_cpu_sys:0", &now);
-        if let Some(us) = slowest_us {
-            let reply = format!(
-                "*2\r\n$4\r\nkeys\r\n*4\r\n$5\r\ncalls\r\n:1\r\n$14\r\nhistogram_usec\r\n*2\r\n:{us}\r\n:1\r\n"
-            );
-            before.durations = Ok(Durations::default());
-            now.durations = Ok(Durations::parse(&elements(reply.as_bytes())).unwrap());
-        }
-        Cause::of(p99, most, Some(0.002), &SamplePair { now: &now, before: Some(&before) })
-    }
-
-    #[test]
-    fn latency_cause_is_identified() {
-        assert_eq!(cause(0.0002, 0.002, 2.0, Some(4)), Cause::Fast);
-        assert_eq!(cause(0.0002, 0.3, 0.1, Some(268_435)), Cause::Command("keys".to_owned(), 268_435));
-        assert_eq!(cause(0.005, 0.006, 1.9, Some(264)), Cause::Queue);
-        assert_eq!(cause(0.005, 0.006, 0.1, Some(264)), Cause::Network);
-        assert_eq!(cause(0.005, 0.006, 0.1, None), Cause::Unclear);
-        assert_eq!(cause(0.0035, 0.006, 1.9, Some(264)), Cause::Machine(0.002));
     }
 }

@@ -301,6 +301,7 @@ pub mod tests {
             slow: Vec::new(),
             probes: Default::default(),
             details: Default::default(),
+            stalls: Default::default(),
             pending: Default::default(),
         })
     }

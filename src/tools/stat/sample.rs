@@ -16,6 +16,7 @@ use super::info::Info;
 use super::lag::{self, PendingOffsets};
 use super::printable::printable;
 use super::prometheus::details;
+use super::slowness::StallHistory;
 use crate::cli::cluster::nodes::NodeInfo;
 use crate::connection::{Endpoint, Server, Session, elements, reason};
 
@@ -31,6 +32,8 @@ pub struct SampleOptions {
     pub for_page: bool,
     /// Whether to query what only the Prometheus metrics need.
     pub details: bool,
+    /// Whether to query the stalls that the server remembers.
+    pub stalls: bool,
 }
 
 #[derive(Clone)]
@@ -43,6 +46,7 @@ pub struct Sample {
     pub slow: Vec<SlowlogEntry>,
     pub probes: Probes,
     pub details: Details,
+    pub stalls: StallHistory,
     /// The replication offsets that a replica has not applied yet. `Fleet` fills this in from this sample and earlier
     /// ones.
     pub pending: PendingOffsets,
@@ -172,7 +176,9 @@ impl Connection {
             probes.voters = self.voters()?;
         }
         let details = if options.details { details::query(self, &info)? } else { Details::default() };
-        Ok(Sample { at, info, durations, cluster, slow, probes, details, pending: PendingOffsets::default() })
+        let stalls = options.stalls.then(|| StallHistory::query(self, &info, durations.as_ref().ok()));
+        let stalls = stalls.transpose()?.unwrap_or_default();
+        Ok(Sample { at, info, durations, cluster, slow, probes, details, stalls, pending: PendingOffsets::default() })
     }
 
     fn probes(&mut self, info: &Info) -> Result<Probes, String> {

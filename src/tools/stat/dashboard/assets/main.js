@@ -4,6 +4,7 @@ import { renderCharts } from "./charts.js";
 import { byId, el, patch } from "./dom.js";
 import * as format from "./format.js";
 import { History } from "./history.js";
+import { renderStalls } from "./stalls.js";
 import { renderStatus } from "./status.js";
 import { renderTables } from "./tables.js";
 import { renderTimeline } from "./timeline.js";
@@ -36,6 +37,7 @@ function render() {
   renderStatus(state, history);
   renderTopology(state, history, selected);
   renderTimeline(state);
+  renderStalls(state, selected);
   renderCharts(state, history, selected, range);
   renderTables(state, history, selected);
 }

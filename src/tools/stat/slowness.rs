@@ -1,0 +1,162 @@
+//! Says why a server was slow. The `latency` mode, the doctor and the web page all get their answers here.
+//!
+//! `history` collects the stalls of a server. This file puts them into words, and `round_trips` compares them with the
+//! delays that a client has seen.
+//!
+//! Invariants: a cause is named only on evidence. Everything else is called unknown.
+
+mod history;
+mod round_trips;
+
+use std::collections::BTreeMap;
+
+use redstart_os::sys::clock::wall_us;
+use redstart_store::metrics::stall::{Cause, SlowCall, Stall};
+
+pub use history::StallHistory;
+pub use round_trips::RoundTrips;
+
+use super::info::Info;
+use super::metrics::{Unit, format_short, format_span};
+use super::printable::printable;
+use super::sample::Sample;
+use super::verdicts::{Level, Verdict};
+
+/// A single stall of this duration is worth a warning.
+const LONG_US: u64 = 100_000;
+/// So many shorter stalls with one cause within `FREQUENT_SPAN_S` are worth a note.
+const FREQUENT: usize = 10;
+const FREQUENT_SPAN_S: f64 = 60.0;
+/// Older stalls are left out of a summary.
+const AGE_MAX_S: f64 = 86_400.0;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Explanation {
+    /// The cause, in at most seven letters.
+    pub word: &'static str,
+    pub what: String,
+    pub remedy: &'static str,
+}
+
+fn duration(us: f64) -> String {
+    format_short(Unit::Seconds, us / 1e6)
+}
+
+/// Returns the subject of a sentence about a cause.
+fn subject(cause: Cause) -> &'static str {
+    match cause {
+        Cause::Fork => "a fork",
+        Cause::Fsync => "an fsync of the AOF",
+        Cause::Disk => "an operation on a data file",
+        Cause::Expiry => "the removal of expired keys",
+        Cause::Eviction => "the eviction of keys",
+        Cause::Defrag => "defragmentation",
+        Cause::Command => "a command",
+        Cause::Script => "a script",
+        Cause::Queue => "a queue of commands",
+        Cause::Cpu => "a wait for the CPU",
+        Cause::Loading => "loading the data",
+        Cause::Unknown => "an unknown cause",
+    }
+}
+
+fn remedy(cause: Cause, info: &Info) -> &'static str {
+    match cause {
+        // Huge pages shorten a fork, because the kernel has fewer page table entries to copy.
+        Cause::Fork if info.is("mem_huge_pages", "0") => {
+            "take snapshots on a replica, or let the server use huge pages, which needs huge-pages yes, Linux 6.1 and \
+             transparent huge pages set to madvise"
+        }
+        Cause::Fork => "take snapshots on a replica, or split the data over smaller servers",
+        Cause::Fsync => {
+            "use a faster or less busy disk; with appendfsync everysec, replies do not wait for an fsync, but a power \
+             failure can lose a second of writes"
+        }
+        Cause::Disk => "keep the data files on a local disk that other programs do not use heavily",
+        Cause::Expiry => "CONFIG SET lazyfree-lazy-expire yes frees large values in the background",
+        Cause::Eviction => {
+            "CONFIG SET lazyfree-lazy-eviction yes frees large values in the background; lower maxmemory in small steps"
+        }
+        Cause::Defrag => "lower active-defrag-cycle-max",
+        Cause::Command => "do less in one call, as with SCAN instead of KEYS, or UNLINK instead of DEL",
+        Cause::Script => "do less work in one call of the script",
+        Cause::Queue => "send shorter pipelines, or spread the load over more servers",
+        Cause::Cpu => "move other work off the server's machine, or give the server more CPU time",
+        Cause::Loading => "wait until the data is loaded",
+        Cause::Unknown => "check the server's log, and whether its process or machine was paused or swapping",
+    }
+}
+
+/// Describes a call, as in `DEL on key big from 10.0.0.7:51234 (worker)`.
+fn describe_call(call: &SlowCall) -> String {
+    let mut text = printable(call.command.to_ascii_uppercase().replace('|', " ").as_bytes());
+    for (before, bytes, after) in [
+        (" ", &call.script, ""),
+        (" on key ", &call.key, ""),
+        (" from ", &call.address, ""),
+        (" (", &call.client_name, ")"),
+    ] {
+        if !bytes.is_empty() {
+            text += &format!("{before}{}{after}", printable(bytes));
+        }
+    }
+    text
+}
+
+/// Explains one stall of the server whose INFO is `info`.
+pub fn explain(stall: &Stall, info: &Info) -> Explanation {
+    let subject = match (&stall.call, stall.cause) {
+        (Some(call), _) => describe_call(call),
+        (None, Cause::Queue) => format!("a queue of {} commands", stall.commands),
+        (None, cause) => subject(cause).to_owned(),
+    };
+    let mut what = format!("{subject} delayed clients for {}", duration(stall.us as f64));
+    if stall.cause != Cause::Cpu && stall.cpu_wait_us >= stall.us.div_ceil(4).max(1) {
+        what += &format!(", including a wait of {} for the CPU", duration(stall.cpu_wait_us as f64));
+    }
+    Explanation { word: stall.cause.name(), what, remedy: remedy(stall.cause, info) }
+}
+
+/// Returns the seconds since a stall by the server's clock, or `None` if its time is unknown.
+fn age_s(stall: &Stall, info: &Info) -> Option<f64> {
+    let now_us = info.number("server_time_usec").unwrap_or_else(|| wall_us() as f64);
+    (stall.unix_ms > 0).then(|| (now_us / 1e6 - stall.unix_ms as f64 / 1e3).max(0.0))
+}
+
+/// Returns a finding for each cause of long or frequent stalls in the last day, longest first.
+pub fn summary(sample: &Sample) -> Vec<(Cause, Verdict)> {
+    let info = &sample.info;
+    let mut by_cause: BTreeMap<Cause, Vec<&Stall>> = BTreeMap::new();
+    for stall in sample.stalls.all().filter(|stall| age_s(stall, info).is_none_or(|age| age < AGE_MAX_S)) {
+        by_cause.entry(stall.cause).or_default().push(stall);
+    }
+    let finding = |stalls: Vec<&Stall>| {
+        let longest = *stalls.iter().max_by_key(|stall| stall.us)?;
+        let recent = stalls.iter().filter(|stall| age_s(stall, info).is_some_and(|age| age < FREQUENT_SPAN_S)).count();
+        let level = match longest.us >= LONG_US {
+            true => Level::Warning,
+            false if recent >= FREQUENT => Level::Note,
+            false => return None,
+        };
+        let Explanation { word, what, remedy } = explain(longest, info);
+        let when = age_s(longest, info).map_or(String::new(), |age| format!(", {} ago", format_span(age)));
+        let others =
+            if stalls.len() > 1 { format!(" (the longest of {} recorded)", stalls.len()) } else { String::new() };
+        Some((longest.us, longest.cause, Verdict::new(level, format!("{word}: {what}{when}{others}"), remedy)))
+    };
+    let mut found: Vec<_> = by_cause.into_values().filter_map(finding).collect();
+    found.sort_by_key(|(us, ..)| std::cmp::Reverse(*us));
+    found.into_iter().map(|(_, cause, verdict)| (cause, verdict)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_fork_remedy_recommends_huge_pages_where_they_are_unused() {
+        let unused = remedy(Cause::Fork, &Info::parse(b"mem_huge_pages:0"));
+        assert!(unused.contains("huge-pages yes") && unused.contains("madvise"));
+        assert!(!remedy(Cause::Fork, &Info::parse(b"mem_huge_pages:2097152")).contains("huge"));
+    }
+}

@@ -1,0 +1,258 @@
+//! Each cause of a stall is injected, and must be named by `redis-stat latency`, the doctor and the web page.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+
+use crate::browser::Browser;
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Client, Server, TempDir, binary, build_preload_library, wait_until};
+use crate::program::{RunningProcess, run, start};
+use crate::web::{get, port};
+
+/// Delays `fdatasync` and `fork` while the file `slow` exists in the server's directory.
+const SLOW_CALLS: &str = r#"
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <unistd.h>
+static void delay(void) { if (access("slow", F_OK) == 0) usleep(300000); }
+int fdatasync(int fd) { delay(); return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasync"))(fd); }
+pid_t fork(void) { delay(); return ((pid_t (*)(void))dlsym(RTLD_NEXT, "fork"))(); }
+"#;
+
+/// Runs for ARGV[1] milliseconds.
+const SPIN: &str = "local function ms() local t = redis.call('time') return t[1] * 1000 + t[2] / 1000 end \
+    local began = ms() while ms() - began < tonumber(ARGV[1]) do end";
+
+fn server_with_slow_calls(program: &std::path::Path, args: &str) -> Option<Server> {
+    let dir = TempDir::new();
+    let library = build_preload_library(&dir, SLOW_CALLS)?;
+    let mut command = Command::new(program);
+    command.env("LD_PRELOAD", library).args(["--save", ""]).args(args.split_ascii_whitespace());
+    let server = Server::from_command(dir, &mut command).ok().expect("the server starts");
+    server.dir().write("slow", "");
+    Some(server)
+}
+
+/// Joins the lines that redis-stat has wrapped.
+fn unwrapped(text: &str) -> String {
+    text.split_whitespace().filter(|word| *word != "?").collect::<Vec<_>>().join(" ")
+}
+
+/// Repeats `inject` until `redis-stat latency` names `cause` in a row and explains it with `words`.
+#[track_caller]
+fn check_terminal(port: u16, cause: &str, words: &str, mut inject: impl FnMut()) {
+    let latency = start(&format!("latency 127.0.0.1:{port} 0.2"), &[]);
+    latency.wait_for_output("busy");
+    let is_named = || {
+        let out = latency.out();
+        let is_row = |line: &str| !line.starts_with('?') && line.ends_with(&format!(" {cause}"));
+        out.lines().any(is_row) && unwrapped(&out).contains(&format!("{cause}: {words}"))
+    };
+    wait_until(&format!("the cause {cause}: {words}"), || {
+        inject();
+        crate::harness::poll_until(Duration::from_secs(1), is_named)
+    });
+    assert!(latency.out().lines().all(|line| line.chars().count() <= 80), "{}", latency.out());
+}
+
+/// Checks that a page that starts after the stall shows it.
+#[track_caller]
+fn check_page(server: &Server, cause: &str, words: &str) {
+    let stat = start(&format!("127.0.0.1:{} 0.1 --server=127.0.0.1:0", server.port), &[]);
+    let port = port(&stat);
+    wait_until("the stall on the page", || {
+        let state: serde_json::Value =
+            serde_json::from_str(get(port, "/state", "").split_once("\r\n\r\n").unwrap().1).unwrap();
+        let mut stalls = state["overview"]["stalls"][0]["stalls"].as_array().into_iter().flatten();
+        stalls.any(|stall| stall["cause"] == cause && stall["what"].as_str().unwrap().starts_with(words))
+    });
+}
+
+fn doctor(server: &Server) -> String {
+    unwrapped(&run(&format!("doctor 127.0.0.1:{} 0.1", server.port)).out)
+}
+
+/// Checks a stall of at least 100 ms while it happens, and then with tools that start after it.
+#[track_caller]
+fn check_everywhere(server: &Server, cause: &str, words: &str, inject: impl FnMut()) {
+    check_terminal(server.port, cause, words, inject);
+    check_page(server, cause, words);
+    let report = doctor(server);
+    assert!(report.contains(&format!("warning {cause}: {words}")), "{report}");
+    let latency = start(&format!("latency 127.0.0.1:{} 0.1", server.port), &[]);
+    wait_until("the earlier stall", || unwrapped(&latency.out()).contains(&format!("earlier, {cause}: {words}")));
+}
+
+fn add_large_set(client: &mut Client, key: &str) {
+    let fill = "for i = 1, 200000 do redis.call('zadd', KEYS[1], i, 'member of a large sorted set ' .. i) end";
+    client.call(&["EVAL", fill, "1", key]);
+}
+
+#[test]
+fn slow_command_is_named_with_its_key_and_client() {
+    let server = Server::with_config("save \"\"\nslowlog-log-slower-than -1\n");
+    let mut client = server.client();
+    client.call(&["CLIENT", "SETNAME", "billing"]);
+    client.call(&["SET", "text:a,b", &"ab".repeat(3000)]);
+    let words = format!("LCS on key text:a,b from 127.0.0.1:{} (billing) delayed", client.port());
+    check_everywhere(&server, "command", &words, || drop(client.call(&["LCS", "text:a,b", "text:a,b", "LEN"])));
+
+    // Keys and clients are hidden from a user that may not read the slow log.
+    client.call(&["ACL", "SETUSER", "watcher", "on", "nopass", "+info"]);
+    assert!(!client.call(&["INFO", "everything"]).text().contains("stall"));
+    let mut watcher = server.client();
+    watcher.call(&["AUTH", "watcher", "any"]);
+    let section = watcher.call(&["INFO", "stalls"]).text();
+    assert!(section.contains(",command=lcs\r\n") && !section.contains("billing"), "{section}");
+    client.call(&["CONFIG", "RESETSTAT"]);
+    assert!(!client.call(&["INFO", "stalls"]).text().contains("lcs"));
+}
+
+#[test]
+fn slow_script_is_one_stall_although_the_server_answers_busy() {
+    let server = Server::with_config("save \"\"\nbusy-reply-threshold 50\n");
+    let mut client = server.client();
+    let sha = client.call(&["SCRIPT", "LOAD", SPIN]).text();
+    client.call(&["EVAL", SPIN, "1", "jobs", "300"]);
+    let words = format!("EVAL {sha} on key jobs from");
+    assert!(doctor(&server).contains(&format!("warning script: {words}")), "{}", doctor(&server));
+    assert_eq!(client.call(&["INFO", "stalls"]).text().matches("cause=script").count(), 1);
+    client.call(&["CONFIG", "SET", "busy-reply-threshold", "5000"]);
+    check_everywhere(&server, "script", &words, || drop(client.call(&["EVAL", SPIN, "1", "jobs", "300"])));
+}
+
+#[test]
+fn slow_fsync_is_named_and_the_disk_is_not_called_good() {
+    let Some(server) = server_with_slow_calls(&binary(), "--appendonly yes --appendfsync always") else { return };
+    let mut client = server.client();
+    check_everywhere(&server, "fsync", "an fsync of the AOF", || drop(client.call(&["INCR", "orders"])));
+    assert!(!doctor(&server).split("good answers").nth(1).unwrap().contains("disk"));
+
+    // With several writers, another thread fsyncs while the event loop is idle.
+    client.call(&["CONFIG", "RESETSTAT"]);
+    thread::scope(|scope| {
+        for mut writer in [server.client(), server.client(), server.client()] {
+            scope.spawn(move || (0..3).for_each(|_| drop(writer.call(&["INCR", "orders"]))));
+        }
+    });
+    let section = client.call(&["INFO", "stalls"]).text();
+    assert!(section.matches("cause=fsync").count() >= 3, "{section}");
+}
+
+#[test]
+fn slow_fork_is_named() {
+    let Some(server) = server_with_slow_calls(&binary(), "") else { return };
+    let mut client = server.client();
+    check_everywhere(&server, "fork", "a fork", || drop(client.call(&["BGSAVE"])));
+}
+
+#[test]
+fn slow_expiry_is_named() {
+    let server = Server::start();
+    let (mut client, words) = (server.client(), "the removal of expired keys");
+    check_terminal(server.port, "expiry", words, || {
+        add_large_set(&mut client, "large");
+        // The key must expire in a later row of the output than that of the script.
+        client.call(&["PEXPIRE", "large", "500"]);
+        wait_until("the expiry", || client.info("db0").is_empty());
+    });
+    check_page(&server, "expiry", words);
+}
+
+#[test]
+fn slow_eviction_is_named() {
+    let config = "save \"\"\nenable-debug-command yes\nmaxmemory-policy allkeys-lru\nmaxmemory-eviction-tenacity 100\n";
+    let server = Server::with_config(config);
+    let (mut client, words) = (server.client(), "the eviction of keys");
+    check_terminal(server.port, "evict", words, || {
+        client.call(&["CONFIG", "SET", "maxmemory", "0"]);
+        client.call(&["DEBUG", "POPULATE", "100000"]);
+        client.wait_server_ms(500);
+        client.call(&["CONFIG", "SET", "maxmemory", "1"]);
+    });
+    check_page(&server, "evict", words);
+}
+
+#[test]
+fn wait_for_the_cpu_is_named() {
+    let server = Server::start();
+    let (pid, allowed) = (server.pid().to_string(), server.proc_status("Cpus_allowed_list"));
+    let cpu = allowed.split([',', '-']).next().unwrap();
+    for words in [&["taskset", "-pc", cpu, &pid][..], &["chrt", "--idle", "-p", "0", &pid]] {
+        assert!(Command::new(words[0]).args(&words[1..]).output().unwrap().status.success(), "{words:?}");
+    }
+    let spin = ["-c", cpu, "sh", "-c", "while :; do :; done"];
+    let rival = RunningProcess::new(Command::new("taskset").args(spin), b"");
+    check_terminal(server.port, "cpu", "a wait for the CPU", || {});
+    drop(rival);
+    check_page(&server, "cpu", "a wait for the CPU");
+}
+
+#[test]
+fn stopped_process_has_an_unknown_cause() {
+    let server = Server::start();
+    check_everywhere(&server, "unknown", "an unknown cause", || {
+        server.signal(Signal::SIGSTOP);
+        thread::sleep(Duration::from_millis(500));
+        server.signal(Signal::SIGCONT);
+    });
+}
+
+/// Forwards one connection to `server`, delays each PING, and returns the port.
+fn start_slow_link(server: &Server) -> u16 {
+    let (listener, target) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.port);
+    let port = listener.local_addr().unwrap().port();
+    thread::spawn(move || {
+        let (mut client, mut server) =
+            (listener.accept().unwrap().0, TcpStream::connect(("127.0.0.1", target)).unwrap());
+        let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+        thread::spawn(move || std::io::copy(&mut from, &mut to));
+        let mut request = [0; 1024];
+        while let Ok(len @ 1..) = client.read(&mut request) {
+            if request[..len].ends_with(b"PING\r\n") {
+                thread::sleep(Duration::from_millis(200));
+            }
+            let _ = server.write_all(&request[..len]);
+        }
+    });
+    port
+}
+
+#[test]
+fn slow_network_is_named() {
+    let server = Server::start();
+    check_terminal(start_slow_link(&server), "network", "a round trip took", || {});
+}
+
+#[test]
+fn redis_is_explained_as_far_as_it_reports() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    let Some(server) = server_with_slow_calls(&redis, "--appendonly yes --appendfsync always") else { return };
+    let mut client = server.client();
+    check_terminal(server.port, "unknown", "a round trip took", || drop(client.call(&["INCR", "orders"])));
+    let report = doctor(&server);
+    assert!(report.contains("does not report stalls from fsyncs"), "{report}");
+    assert!(!report.split("good answers").nth(1).unwrap().contains("disk"), "{report}");
+    check_everywhere(&server, "fork", "a fork", || drop(client.call(&["BGSAVE"])));
+    check_everywhere(&server, "script", "EVAL local", || drop(client.call(&["EVAL", SPIN, "1", "jobs", "300"])));
+    client.call(&["CONFIG", "SET", "latency-monitor-threshold", "10"]);
+    check_everywhere(&server, "fsync", "an fsync of the AOF", || drop(client.call(&["INCR", "orders"])));
+}
+
+#[test]
+#[ignore = "slow"]
+fn page_lists_stalls_with_their_causes() {
+    let Some(mut browser) = Browser::start() else { return };
+    let server = Server::start();
+    server.client().call(&["EVAL", SPIN, "1", "<b>jobs</b>", "300"]);
+    let stat = start(&format!("127.0.0.1:{} 0.2 --server=127.0.0.1:0", server.port), &[]);
+    browser.open(&format!("http://127.0.0.1:{}/", port(&stat)));
+    browser.wait_for("#stalls", "script EVAL");
+    browser.wait_for("#stalls", "on key <b>jobs</b> from 127.0.0.1:");
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
