@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 
 use crate::browser::Browser;
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Client, Server, TempDir, binary, build_preload_library, wait_until};
+use crate::harness::{Server, TempDir, binary, build_preload_library, poll_until, wait_until};
 use crate::program::{RunningProcess, run, start};
 use crate::web::{get, port};
 
@@ -55,7 +55,7 @@ fn check_terminal(port: u16, cause: &str, words: &str, mut inject: impl FnMut())
     };
     wait_until(&format!("the cause {cause}: {words}"), || {
         inject();
-        crate::harness::poll_until(Duration::from_secs(1), is_named)
+        poll_until(Duration::from_secs(1), is_named)
     });
     assert!(latency.out().lines().all(|line| line.chars().count() <= 80), "{}", latency.out());
 }
@@ -88,9 +88,9 @@ fn check_everywhere(server: &Server, cause: &str, words: &str, inject: impl FnMu
     wait_until("the earlier stall", || unwrapped(&latency.out()).contains(&format!("earlier, {cause}: {words}")));
 }
 
-fn add_large_set(client: &mut Client, key: &str) {
-    let fill = "for i = 1, 200000 do redis.call('zadd', KEYS[1], i, 'member of a large sorted set ' .. i) end";
-    client.call(&["EVAL", fill, "1", key]);
+/// Returns a pattern that takes long to match against a long name.
+fn slow_pattern(number: usize) -> String {
+    format!("*{}x{number}*", "?".repeat(200))
 }
 
 #[test]
@@ -98,9 +98,11 @@ fn slow_command_is_named_with_its_key_and_client() {
     let server = Server::with_config("save \"\"\nslowlog-log-slower-than -1\n");
     let mut client = server.client();
     client.call(&["CLIENT", "SETNAME", "billing"]);
-    client.call(&["SET", "text:a,b", &"ab".repeat(3000)]);
-    let words = format!("LCS on key text:a,b from 127.0.0.1:{} (billing) delayed", client.port());
-    check_everywhere(&server, "command", &words, || drop(client.call(&["LCS", "text:a,b", "text:a,b", "LEN"])));
+    client.call(&["SADD", "text:a,b", &"k".repeat(400_000)]);
+    let words = format!("SSCAN on key text:a,b from 127.0.0.1:{} (billing) delayed", client.port());
+    check_everywhere(&server, "command", &words, || {
+        drop(client.call(&["SSCAN", "text:a,b", "0", "MATCH", &slow_pattern(0)]))
+    });
 
     // Keys and clients are hidden from a user that may not read the slow log.
     client.call(&["ACL", "SETUSER", "watcher", "on", "nopass", "+info"]);
@@ -108,9 +110,9 @@ fn slow_command_is_named_with_its_key_and_client() {
     let mut watcher = server.client();
     watcher.call(&["AUTH", "watcher", "any"]);
     let section = watcher.call(&["INFO", "stalls"]).text();
-    assert!(section.contains(",command=lcs\r\n") && !section.contains("billing"), "{section}");
+    assert!(section.contains(",command=sscan\r\n") && !section.contains("billing"), "{section}");
     client.call(&["CONFIG", "RESETSTAT"]);
-    assert!(!client.call(&["INFO", "stalls"]).text().contains("lcs"));
+    assert!(!client.call(&["INFO", "stalls"]).text().contains("sscan"));
 }
 
 #[test]
@@ -153,14 +155,12 @@ fn slow_fork_is_named() {
 
 #[test]
 fn slow_expiry_is_named() {
-    let server = Server::start();
-    let (mut client, words) = (server.client(), "the removal of expired keys");
-    check_terminal(server.port, "expiry", words, || {
-        add_large_set(&mut client, "large");
-        // The key must expire in a later row of the output than that of the script.
-        client.call(&["PEXPIRE", "large", "500"]);
-        wait_until("the expiry", || client.info("db0").is_empty());
-    });
+    let server = Server::with_config("save \"\"\nnotify-keyspace-events Kx\n");
+    let (mut client, mut subscriber, words) = (server.client(), server.client(), "the removal of expired keys");
+    for number in 0..20 {
+        subscriber.call(&["PSUBSCRIBE", &slow_pattern(number)]);
+    }
+    check_terminal(server.port, "expiry", words, || drop(client.call(&["SET", &"k".repeat(8000), "v", "PX", "50"])));
     check_page(&server, "expiry", words);
 }
 

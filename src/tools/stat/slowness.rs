@@ -73,12 +73,10 @@ fn remedy(cause: Cause, info: &Info) -> &'static str {
              failure can lose a second of writes"
         }
         Cause::Disk => "keep the data files on a local disk that other programs do not use heavily",
-        Cause::Expiry => "CONFIG SET lazyfree-lazy-expire yes frees large values in the background",
-        Cause::Eviction => {
-            "CONFIG SET lazyfree-lazy-eviction yes frees large values in the background; lower maxmemory in small steps"
-        }
+        Cause::Expiry => "vary the TTLs so that fewer keys expire at once, and set lazyfree-lazy-expire yes",
+        Cause::Eviction => "lower maxmemory-eviction-tenacity, and set lazyfree-lazy-eviction yes",
         Cause::Defrag => "lower active-defrag-cycle-max",
-        Cause::Command => "do less in one call, as with SCAN instead of KEYS, or UNLINK instead of DEL",
+        Cause::Command => "work on less data in one call, as SCAN does in place of KEYS",
         Cause::Script => "do less work in one call of the script",
         Cause::Queue => "send shorter pipelines, or spread the load over more servers",
         Cause::Cpu => "move other work off the server's machine, or give the server more CPU time",
@@ -87,7 +85,7 @@ fn remedy(cause: Cause, info: &Info) -> &'static str {
     }
 }
 
-/// Describes a call, as in `DEL on key big from 10.0.0.7:51234 (worker)`.
+/// Describes a call, as in `SORT on key big from 10.0.0.7:51234 (worker)`.
 fn describe_call(call: &SlowCall) -> String {
     let mut text = printable(call.command.to_ascii_uppercase().replace('|', " ").as_bytes());
     for (before, bytes, after) in [
