@@ -51,7 +51,9 @@ impl StallHistory {
             stalls.extend(durations.into_iter().flat_map(from_histograms));
         }
         stalls.extend(events.iter().flat_map(Reply::elements).filter_map(from_latency_event));
-        stalls.extend(latest_fork(info).filter(|_| !is_monitored));
+        if stalls.iter().all(|(_, stall)| stall.cause != Cause::Fork) {
+            stalls.extend(latest_fork(info));
+        }
         stalls.retain(|(_, stall)| stall.us >= THRESHOLD_US);
         Ok(StallHistory { stalls, fields: Info::default(), limits: Some(limits(slow_log.is_some(), is_monitored)) })
     }
@@ -99,9 +101,11 @@ fn from_slow_log(entry: &Reply) -> Option<(String, Stall)> {
     if matches!(command.as_str(), "bgsave" | "bgrewriteaof") {
         return None;
     }
+    // Old releases of Redis log the password.
+    let script = if command == "auth" { Vec::new() } else { text(args, 1) };
     let has_key = Cause::of_command(&command) == Cause::Script && text(args, 2) != b"0";
     let key = if has_key { text(args, 3) } else { Vec::new() };
-    let call = SlowCall { command, script: text(args, 1), key, address: text(client, 0), client_name: text(client, 1) };
+    let call = SlowCall { command, script, key, address: text(client, 0), client_name: text(client, 1) };
     let stall = slow_call(call, unix_s.int()?.saturating_mul(1000), us.int()?.try_into().ok()?);
     Some((format!("slowlog {}", id.int()?), stall))
 }
