@@ -309,6 +309,7 @@ pub mod tests {
             slow: Vec::new(),
             probes: Default::default(),
             details: Default::default(),
+            stalls: Default::default(),
             pending: Default::default(),
         })
     }
