@@ -59,6 +59,11 @@ impl State {
         self.search.leave_cluster(fx);
     }
 
+    /// Estimates the bytes that the search indexes use.
+    pub fn index_memory(&self) -> usize {
+        self.search.index_memory()
+    }
+
     /// Returns true if the state depends on the keys. A command, a change or a load can alter the answer.
     pub fn needs_changes(&self) -> bool {
         !self.search.is_empty() || !self.labels.is_empty()

@@ -213,11 +213,15 @@ impl Search {
         self.has_been_paused &= self.has_work;
     }
 
+    pub(crate) fn index_memory(&self) -> usize {
+        self.indexes.values().map(Index::memory).sum()
+    }
+
     /// Returns the fields of INFO's section `search`.
     pub(crate) fn statistics(&self) -> [(&'static str, usize); 3] {
         [
             ("search_number_of_indexes", self.indexes.len()),
-            ("search_used_memory_indexes", self.indexes.values().map(Index::memory).sum()),
+            ("search_used_memory_indexes", self.index_memory()),
             ("search_global_total_user", self.cursors.count_all()),
         ]
     }

@@ -9,9 +9,11 @@ use redstart_os::sys::alloc;
 use redstart_store::call::{Call, CmdError, CmdResult};
 use redstart_store::command::help;
 use redstart_store::command::spec::*;
+use redstart_store::metrics::info::Info;
 
 use super::{ServerCommand, ServerHandler};
 use crate::Server;
+use crate::diagnostics::info;
 use crate::keys::memory::{MemoryReport, doctor, entry_bytes};
 
 pub const COMMANDS: &[ServerCommand] =
@@ -162,7 +164,8 @@ fn proportions(reply: &mut ReplyBuf, report: &MemoryReport) {
 
 pub const MEMORY_DOCTOR: ServerCommand = command(
     |srv, call| {
-        let report = doctor(&srv.memory_report(), srv.clients.len() as u64);
+        let info = Info::parse(&info::generate(srv, [&b"memory"[..], b"keyspace"].into_iter()));
+        let report = doctor(&srv.memory_report(), &info, srv.clients.len() as u64);
         call.reply.verbatim("txt", report.as_bytes());
         Ok(())
     },

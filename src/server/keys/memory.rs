@@ -12,6 +12,8 @@ use redstart_os::sys::alloc::{self, AllocatorStats, size_class};
 use redstart_store::call::DbId;
 use redstart_store::ds::blocks::SMALL_MAX;
 use redstart_store::keyspace::{Db, EntryRef};
+use redstart_store::metrics::info::Info;
+use redstart_store::metrics::memory::{Part, Parts, Shortage};
 
 use crate::Server;
 use crate::diagnostics::stats::Footprint;
@@ -182,9 +184,23 @@ const TOLERATED: i64 = 10 << 20;
 /// Average memory per client above which MEMORY DOCTOR reports a problem.
 const LARGE_CLIENT: u64 = 200 << 10;
 
-/// Returns the MEMORY DOCTOR report.
-pub fn doctor(report: &MemoryReport, clients: u64) -> String {
-    if report.used < DOCTOR_MIN_USED {
+/// Names the largest part of the memory if the server is nearly full, or if that part is large and is not the keys.
+fn largest_part(info: &Info) -> Option<String> {
+    if let Some(shortage) = Shortage::of(info) {
+        let (percent, largest, remedy) = (shortage.percent(), shortage.largest, shortage.remedy());
+        return Some(format!("Limit: {percent:.0} % of maxmemory is used, and {largest}. To make room, {remedy}."));
+    }
+    let parts = Parts::of(info);
+    let largest = parts.largest_counted();
+    let is_remarkable =
+        !matches!(largest.part, Part::Keys | Part::Server) && parts.bytes(largest.part) > TOLERATED as f64;
+    is_remarkable.then(|| format!("Usage: {largest}. To reduce it, {}.", largest.part.remedy()))
+}
+
+/// Returns the MEMORY DOCTOR report. `info` has the sections `memory` and `keyspace`.
+pub fn doctor(report: &MemoryReport, info: &Info, clients: u64) -> String {
+    let largest = largest_part(info);
+    if report.used < DOCTOR_MIN_USED && largest.is_none() {
         return "This instance holds too little data for a meaningful memory analysis.\n".to_owned();
     }
     let exceeds = |excess: Excess, ratio: f64| excess.ratio > ratio && excess.bytes > TOLERATED;
@@ -220,7 +236,9 @@ pub fn doctor(report: &MemoryReport, clients: u64) -> String {
              Check qbuf and omem in CLIENT LIST, and use client-output-buffer-limit to cap the replies.",
         ),
     ];
-    let found: Vec<&str> = findings.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text).collect();
+    let found =
+        findings.iter().filter(|(applies, _)| *applies && report.used >= DOCTOR_MIN_USED).map(|(_, text)| *text);
+    let found: Vec<&str> = largest.as_deref().into_iter().chain(found).collect();
     if found.is_empty() {
         return "There is nothing remarkable about the memory of this instance.\n".to_owned();
     }
@@ -258,6 +276,7 @@ mod tests {
     #[test]
     fn memory_doctor_reports_each_kind_of_problem() {
         let healthy = report();
+        let doctor = |report: &MemoryReport, clients| doctor(report, &Info::default(), clients);
         assert!(doctor(&healthy, 1).starts_with("There is nothing remarkable"));
         assert!(doctor(&MemoryReport { used: 1 << 20, ..healthy.clone() }, 1).starts_with("This instance holds"));
         assert!(doctor(&MemoryReport { peak: 151 << 20, ..healthy.clone() }, 1).starts_with("* Peak"));

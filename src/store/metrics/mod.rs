@@ -10,6 +10,7 @@
 mod families;
 pub mod info;
 pub mod lag;
+pub mod memory;
 mod names;
 mod text;
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use redstart_os::sys::clock::wall_us;
 use redstart_os::sys::kernel::{self, KernelChecks};
+use redstart_store::metrics::memory::Parts;
 
 use super::check::Status;
 use super::fleet::Member;
@@ -324,11 +325,13 @@ fn memory(info: &Info, limit: Option<u64>) -> Vec<Verdict> {
                 "set maxmemory to 60% of the available memory, to leave room for snapshots and clients",
             ));
         } else if maxmemory == 0.0 && rss > available * 0.7 {
+            let largest = Parts::of(info).largest();
             let what = format!(
-                "the server uses {} of {size} and has no maxmemory: the OOM killer may terminate it",
+                "the server uses {} of {size} and has no maxmemory: the OOM killer may terminate it; {largest}",
                 format_short(Unit::Bytes, rss)
             );
-            found.push(Verdict::new(Level::Error, what, "CONFIG SET maxmemory and maxmemory-policy, or remove keys"));
+            let remedy = format!("CONFIG SET maxmemory and maxmemory-policy, or {}", largest.part.remedy());
+            found.push(Verdict::new(Level::Error, what, remedy));
         } else if maxmemory == 0.0 {
             let what = format!("maxmemory is not set: at {size} the OOM killer would terminate the server");
             found.push(Verdict::new(Level::Note, what, "CONFIG SET maxmemory to 60% of the memory size"));

@@ -8,6 +8,7 @@
 //! must escape them for display.
 
 use redstart_base::slots::SLOTS;
+use redstart_store::metrics::memory::Shortage;
 
 use super::check::Status;
 use super::fleet::Member;
@@ -330,30 +331,16 @@ fn replication(pair: &SamplePair<'_>) -> Vec<Verdict> {
 
 fn memory(pair: &SamplePair<'_>) -> Vec<Verdict> {
     let info = &pair.now.info;
-    let (used, maxmemory) = (info.number("used_memory"), info.number("maxmemory").filter(|maxmemory| *maxmemory > 0.0));
-    let (Some(used), Some(maxmemory)) = (used, maxmemory) else { return Vec::new() };
-    // The server excludes the replica and AOF buffers when it compares its memory usage with `maxmemory`.
-    let used = used - info.number("mem_not_counted_for_evict").unwrap_or(0.0);
-    let has_any = |field| info.databases().any(|(_, parts)| part_number(parts, field).is_some_and(|count| count > 0.0));
-    let can_evict = match info.text("maxmemory_policy") {
-        Some("noeviction") => false,
-        Some(policy) if policy.starts_with("volatile-") => has_any("expires"),
-        Some(_) => has_any("keys"),
-        None => true,
-    };
-    // Report nothing if the server can evict keys, because a full cache is normal, or if usage is below 90%.
-    if can_evict || used < maxmemory * 0.9 {
-        return Vec::new();
-    }
-    let usage =
-        format!("{:.0} % of maxmemory {} is used", used / maxmemory * 100.0, format_short(Unit::Bytes, maxmemory));
-    let remedy = "remove keys, raise maxmemory, or choose a maxmemory-policy that evicts";
-    vec![if used < maxmemory {
-        Verdict::new(Level::Warning, format!("{usage}; at the limit writes are refused (OOM)"), remedy)
+    let Some(shortage) = Shortage::of(info) else { return Vec::new() };
+    let limit = format_short(Unit::Bytes, shortage.maxmemory);
+    let problem =
+        |effect| format!("{:.0} % of maxmemory {limit} is used; {effect}; {}", shortage.percent(), shortage.largest);
+    vec![if shortage.used < shortage.maxmemory {
+        Verdict::new(Level::Warning, problem("at the limit writes are refused (OOM)"), shortage.remedy())
     } else if info.is("role", "slave") && !info.is("slave_read_only", "0") {
-        Verdict::new(Level::Error, format!("{usage}; after a promotion writes would be refused (OOM)"), remedy)
+        Verdict::new(Level::Error, problem("after a promotion writes would be refused (OOM)"), shortage.remedy())
     } else {
-        Verdict::critical(format!("{usage}; writes are refused (OOM)"), remedy)
+        Verdict::critical(problem("writes are refused (OOM)"), shortage.remedy())
     }]
 }
 

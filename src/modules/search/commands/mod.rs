@@ -57,7 +57,8 @@ const CANNOT_WAIT_FOR_SCAN: CmdError = CmdError::Fixed(
      when FT.INFO shows 'indexing' 0",
 );
 const SCAN_IS_PAUSED: CmdError = CmdError::Fixed(
-    "OOM the index is incomplete, because indexing is paused at 'maxmemory'. Raise that limit, or delete keys",
+    "OOM the index is incomplete, because indexing is paused at 'maxmemory'. Raise that limit, or free memory: \
+     MEMORY DOCTOR names the largest part",
 );
 
 pub(super) fn no_such_index(name: &[u8]) -> CmdError {

@@ -6,6 +6,7 @@
 
 use redstart_os::sys::{alloc, kernel};
 use redstart_store::config::Choice;
+use redstart_store::metrics::memory::SEARCH_INDEXES_FIELD;
 
 use super::InfoWriter;
 use crate::Server;
@@ -43,6 +44,7 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
         ("mem_cluster_slot_export", export::buffer_memory(srv) as u64),
         ("mem_aof_buffer", srv.persistence.aof.buffer_memory() as u64),
         ("mem_eviction_history", srv.ks.eviction_history.memory() as u64),
+        (SEARCH_INDEXES_FIELD, srv.subscribers.modules.index_memory() as u64),
     ]);
     out.line("mem_allocator", alloc::allocator_name());
     out.line("mem_huge_pages", srv.huge_pages.bytes());
