@@ -349,6 +349,13 @@ impl Session {
         reader::read(&mut self.stream, MAX_REPLY_LEN)
     }
 
+    /// Sends `count` encoded commands at once, and returns the raw bytes of all their replies.
+    pub fn pipeline(&mut self, requests: &[u8], count: usize) -> io::Result<Vec<u8>> {
+        self.send(requests)?;
+        let replies = (0..count).map(|_| reader::read(&mut self.stream, MAX_REPLY_LEN));
+        Ok(replies.collect::<io::Result<Vec<_>>>()?.concat())
+    }
+
     /// Sends raw bytes. The caller reads the replies from `input`.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.stream.get_mut().write_all(bytes)

@@ -20,6 +20,7 @@ mod http;
 mod keys;
 mod lag;
 mod latency;
+mod memory;
 mod metrics;
 mod options;
 mod printable;

@@ -9,6 +9,7 @@ mod browser;
 mod checks;
 mod dashboard;
 mod man_pages;
+mod memory;
 mod modes;
 mod page;
 mod program;

@@ -71,5 +71,6 @@ fn keys_mode_samples_all_databases() {
     let out = run_ok(&format!("ondisk-size host 127.0.0.1 port {} samplesize 200 logscale", server.port));
     assert!(out.contains("values on disk") && out.contains("their size in memory is used"), "{out}");
     let empty = Server::start();
-    assert_eq!(run_ok(&format!("keys 127.0.0.1:{}", empty.port)), format!("127.0.0.1:{}: no keys\n\n", empty.port));
+    let out = run_ok(&format!("keys 127.0.0.1:{}", empty.port));
+    assert!(out.starts_with(&format!("127.0.0.1:{0}: no keys\n\nmemory of 127.0.0.1:{0}: ", empty.port)), "{out}");
 }

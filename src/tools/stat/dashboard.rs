@@ -11,6 +11,7 @@ mod big_keys;
 mod commands;
 mod history;
 mod hot_keys;
+mod memory;
 mod problems;
 mod sentinels;
 mod timeline;
@@ -28,6 +29,7 @@ use big_keys::BigKeys;
 use commands::CommandTimes;
 use history::{History, Round, SERIES};
 use hot_keys::HotKeys;
+use memory::MemoryPanel;
 use sentinels::SentinelWatch;
 use timeline::Timeline;
 use topology::Group;
@@ -45,6 +47,7 @@ pub struct Dashboard {
     sentinels: Workers<SentinelWatch>,
     hot_keys: Option<Workers<HotKeys>>,
     big_keys: Option<Workers<BigKeys>>,
+    memory: MemoryPanel,
     timeline: Timeline,
     commands: CommandTimes,
 }
@@ -87,6 +90,7 @@ impl Dashboard {
             sentinels: Workers::new(),
             hot_keys: options.hot_keys.then(Workers::new),
             big_keys: options.big_keys.then(Workers::new),
+            memory: MemoryPanel::new(options.prefixes),
             timeline: Timeline::default(),
             commands: CommandTimes::default(),
         }
@@ -110,6 +114,7 @@ impl Dashboard {
             "groups": groups.iter().map(Group::json).collect::<Vec<_>>(),
             "events": self.timeline.json(),
             "commands": self.commands.json(),
+            "memory": self.memory.update(&fleet.members),
             "hot_keys": self.hot_keys.as_ref().map(|workers| by_server(workers.reports())),
             "big_keys": self.big_keys.as_ref().map(|workers| by_server(workers.reports())),
         });

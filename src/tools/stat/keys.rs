@@ -1,23 +1,22 @@
 //! The `keys` and `ondisk-size` modes: estimate key sizes and usage from a random sample.
 //!
-//! Prints the size distribution and the largest and most used keys. For an exact result, `redis-cli --bigkeys` and
-//! `--memkeys` scan all keys.
+//! Prints the size distribution and the most used keys of each server. `keys` then adds the breakdown of `memory`.
 //!
-//! Invariants: nothing is scanned and each command touches one key, so clients are not blocked. A large value is never
+//! Invariants: each command of the sample touches one key, so clients are not blocked. A large value is never
 //! serialized just to learn its size. A key counts every time it is drawn, so the distribution estimates that of all
 //! keys.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use redstart_base::quote;
+use redstart_base::escape::Charset;
 use redstart_base::resp::reader::Element;
 
 use super::info::part_number;
 use super::metrics::{Unit, format_short};
 use super::options::{Mode, Options};
 use super::sample::{Connection, SampleOptions};
-use super::{ExitError, Screen, bars, screen, servers};
+use super::{ExitError, Screen, bars, memory, screen, servers};
 use crate::connection::{Server, elements};
 use crate::printable;
 
@@ -41,16 +40,23 @@ struct Key {
 
 pub fn run(options: &Options, out: &mut dyn Write) -> Result<i32, ExitError> {
     let screen = screen(options);
-    let mut code = 0;
-    for server in &servers(options) {
+    let (servers, mut sampled, mut code) = (servers(options), Vec::new(), 0);
+    for server in &servers {
         let name = printable(server.endpoint().to_string().as_bytes());
         match sample(server, options) {
-            Ok((total, keys)) => print_report(&name, total, &keys, options, screen, out)?,
+            Ok((total, keys)) => {
+                print_report(&name, total, &keys, options, screen, out)?;
+                sampled.push(server);
+            }
             Err(why) => {
                 writeln!(out, "{name}: {}", printable(why.as_bytes()))?;
                 code = 2;
             }
         }
+    }
+    let silent = servers.len() - sampled.len();
+    if options.mode == Mode::Keys && !memory::text::run(&sampled, silent, options.exact, screen.columns, out)? {
+        code = 2;
     }
     Ok(code)
 }
@@ -128,16 +134,16 @@ fn print_report(
         return writeln!(out, "{server}: no keys\n");
     }
     writeln!(out, "{server}: {} keys, sampled {} times at random", count(total), keys.len())?;
-    let sum: u64 = keys.iter().map(|key| key.size).sum();
-    let all = sum as f64 / keys.len() as f64 * total as f64;
+    // For sizes in memory, the breakdown has better totals and finds larger keys than this small sample.
     let on_disk = options.mode == Mode::SizesOnDisk;
-    let location = if on_disk || keys.iter().all(|key| key.is_serialized) { "on disk" } else { "in memory" };
-    writeln!(
-        out,
-        "values {location}: {} on average, about {} in total",
-        bytes(sum / keys.len() as u64),
-        format_short(Unit::Bytes, all)
-    )?;
+    let is_serialized = on_disk || keys.iter().all(|key| key.is_serialized);
+    let sum: u64 = keys.iter().map(|key| key.size).sum();
+    if is_serialized {
+        let all = format_short(Unit::Bytes, sum as f64 / keys.len() as f64 * total as f64);
+        writeln!(out, "values on disk: {} on average, about {all} in total", bytes(sum / keys.len() as u64))?;
+    } else {
+        writeln!(out, "sizes in memory:")?;
+    }
     let counted = bars::power_of_two_buckets(keys.iter().map(|key| key.size))
         .into_iter()
         .map(|(upto, count)| (bytes(upto), count));
@@ -148,21 +154,14 @@ fn print_report(
     if on_disk && large > 0 {
         writeln!(out, "{large} values were too large to serialize; their size in memory is used")?;
     }
-    let mut kinds: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for key in keys {
-        let (count, size) = kinds.entry(&key.kind).or_default();
-        (*count, *size) = (*count + 1, *size + key.size);
-    }
-    let share = |part: u64, whole: u64| (part as f64 / whole.max(1) as f64 * 100.0).round();
-    for (kind, (number, size)) in kinds {
-        let (of_keys, of_bytes) = (share(number, keys.len() as u64), share(size, sum));
-        writeln!(out, "{:<8} {of_keys:>3} % of the keys, {of_bytes:>3} % of the bytes", printable(kind.as_bytes()))?;
-    }
     let mut unique: Vec<&Key> = keys.iter().collect();
     unique.sort_by(|a, b| a.name.cmp(&b.name));
     unique.dedup_by(|a, b| a.name == b.name && a.kind == b.kind);
     unique.sort_by_key(|key| std::cmp::Reverse(key.size));
-    list("largest", &unique, screen, out, |key| bytes(key.size))?;
+    if is_serialized {
+        print_types(keys, sum, out)?;
+        list("largest", &unique, screen, out, |key| bytes(key.size))?;
+    }
     if on_disk {
         return writeln!(out);
     }
@@ -179,6 +178,21 @@ fn print_report(
     writeln!(out)
 }
 
+/// Prints each type's share of the keys, and of their `sum` of bytes.
+fn print_types(keys: &[Key], sum: u64, out: &mut dyn Write) -> io::Result<()> {
+    let mut kinds: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    for key in keys {
+        let (count, size) = kinds.entry(&key.kind).or_default();
+        (*count, *size) = (*count + 1, *size + key.size);
+    }
+    let share = |part: u64, whole: u64| (part as f64 / whole.max(1) as f64 * 100.0).round();
+    for (kind, (number, size)) in kinds {
+        let (of_keys, of_bytes) = (share(number, keys.len() as u64), share(size, sum));
+        writeln!(out, "{:<8} {of_keys:>3} % of the keys, {of_bytes:>3} % of the bytes", printable(kind.as_bytes()))?;
+    }
+    Ok(())
+}
+
 /// Prints the first `MAX_LISTED` keys, with their names quoted as for redis-cli.
 fn list(
     title: &str,
@@ -189,12 +203,14 @@ fn list(
 ) -> io::Result<()> {
     writeln!(out, "{title}:")?;
     for key in keys.iter().take(MAX_LISTED) {
-        let mut name = Vec::new();
-        quote::repr(&mut name, &key.name);
-        let name = String::from_utf8_lossy(&name).into_owned();
-        let room = screen.columns.saturating_sub(18);
-        let name = if name.len() > room { format!("{}...", &name[..room - 3]) } else { name };
+        let name = quoted_name(&key.name, screen.columns);
         writeln!(out, "  {:>5} {:<8} {name}", value(key), printable(key.kind.as_bytes()))?;
     }
     Ok(())
+}
+
+/// Quotes a key's name, and shortens it for a list on a screen of `columns`.
+pub fn quoted_name(name: &[u8], columns: usize) -> String {
+    let (name, room) = (Charset::Utf8.quoted(name), columns.saturating_sub(18));
+    if name.chars().count() > room { name.chars().take(room - 3).chain("...".chars()).collect() } else { name }
 }

@@ -83,6 +83,10 @@ pub struct Options {
     pub hot_keys: bool,
     /// Whether to scan for the largest keys for the web page (`--bigkeys`).
     pub big_keys: bool,
+    /// Whether to divide the keys by prefix for the web page (`--prefixes`).
+    pub prefixes: bool,
+    /// Whether `keys` measures every key (`--exact`).
+    pub exact: bool,
     pub samples: u64,
     pub logscale: bool,
     /// Whether to measure stalls of the local machine (`--intrinsic`).
@@ -124,6 +128,8 @@ impl Options {
             token_file: None,
             hot_keys: false,
             big_keys: false,
+            prefixes: false,
+            exact: false,
             samples: 1000,
             logscale: false,
             intrinsic: false,
@@ -224,6 +230,8 @@ impl Options {
             ("--intrinsic", None) => self.intrinsic = true,
             ("--hotkeys", None) => self.hot_keys = true,
             ("--bigkeys", None) => self.big_keys = true,
+            ("--prefixes", None) => self.prefixes = true,
+            ("--exact", None) => self.exact = true,
             ("--json", None) => self.output = Output::Json,
             ("--prometheus", None) => self.output = Output::Prometheus,
             ("--csv", None) => self.output = Output::Csv,
@@ -305,6 +313,8 @@ impl Options {
             (self.intrinsic && self.mode != Mode::Latency, "--intrinsic requires the TYPE 'latency'"),
             (self.listen.is_some() && !is_table, "--server and --listen cannot be combined with a TYPE such as doctor"),
             ((self.hot_keys || self.big_keys) && !self.has_page(), "--hotkeys and --bigkeys require --server"),
+            (self.prefixes && !self.has_page(), "--prefixes requires --server; in a terminal, use the TYPE 'keys'"),
+            (self.exact && self.mode != Mode::Keys, "--exact requires the TYPE 'keys'"),
         ];
         match conflicts.iter().find(|(wrong, _)| *wrong) {
             Some((_, words)) => Err((*words).to_owned().into()),
@@ -476,6 +486,8 @@ mod tests {
             ("--sentinel main --cluster", "--cluster and --sentinel are mutually exclusive"),
             ("--intrinsic", "--intrinsic requires the TYPE 'latency'"),
             ("--bigkeys --listen 1", "--hotkeys and --bigkeys require --server"),
+            ("--prefixes", "--prefixes requires --server"),
+            ("--exact", "--exact requires the TYPE 'keys'"),
             ("vmstat", "vmstat: Redis has no virtual memory"),
             ("--es=x", "--es is not supported"),
         ] {

@@ -146,7 +146,7 @@ impl Connection {
     }
 
     fn try_sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
-        let info = Info::parse(&string_reply(&self.call(&[b"INFO", b"all"])?)?);
+        let info = super::memory::query_info(self)?;
         if info.text("redis_version").is_none() {
             return Err(
                 "INFO has no redis_version: this is not a Redis server, or the user may not run INFO".to_owned()
@@ -237,6 +237,13 @@ impl Connection {
             Some(Element::Error(text)) => Err(String::from_utf8_lossy(text).into_owned()),
             _ => Ok(reply),
         }
+    }
+
+    /// Sends `count` encoded commands at once, and returns their raw replies. Does not reconnect, because the commands may
+    /// depend on an earlier SELECT.
+    pub fn pipeline(&mut self, requests: &[u8], count: usize) -> Result<Vec<u8>, String> {
+        let session = self.session.as_mut().ok_or("the connection is closed")?;
+        session.pipeline(requests, count).map_err(|error| describe_io_error(&error))
     }
 
     /// Lets this connection read the keys of a cluster's replica. A master gets READONLY too, because a failover can

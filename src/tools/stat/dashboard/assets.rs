@@ -27,6 +27,7 @@ static ASSETS: &[Asset] = assets![
     "dom.js",
     "format.js",
     "history.js",
+    "memory.js",
     "status.js",
     "tables.js",
     "timeline.js",

@@ -4,6 +4,7 @@ import { renderCharts } from "./charts.js";
 import { byId, el, patch } from "./dom.js";
 import * as format from "./format.js";
 import { History } from "./history.js";
+import { renderMemory } from "./memory.js";
 import { renderStatus } from "./status.js";
 import { renderTables } from "./tables.js";
 import { renderTimeline } from "./timeline.js";
@@ -37,6 +38,7 @@ function render() {
   renderTopology(state, history, selected);
   renderTimeline(state);
   renderCharts(state, history, selected, range);
+  renderMemory(state, selected);
   renderTables(state, history, selected);
 }
 

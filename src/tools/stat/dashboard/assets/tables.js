@@ -29,12 +29,12 @@ export function renderTables({ overview, servers }, history, selected) {
   );
 }
 
-const heading = (title, note) => el("header", el("h2", title), note && el("span.muted", note));
-const empty = (...content) => el("p.empty", el("span", content));
-const optIn = (flag, purpose) => empty("Start redis-stat with ", el("code", flag), ` to ${purpose}.`);
+export const heading = (title, note) => el("header", el("h2", title), note && el("span.muted", note));
+export const empty = (...content) => el("p.empty", el("span", content));
+export const optIn = (flag, purpose) => empty("Start redis-stat with ", el("code", flag), ` to ${purpose}.`);
 
 // Each column is a title, the class of its cells, and a function that returns the content of a row's cell.
-function table(rows, ...columns) {
+export function table(rows, ...columns) {
   const shown = columns.filter(Boolean);
   return el(
     "div.table",

@@ -1,0 +1,125 @@
+//! `Probe`: lists and measures the keys of one database, in short pipelines.
+//!
+//! Invariants: no value is read, and no access time changes. Only one pipeline is in flight, so other clients wait for
+//! at most one.
+
+use std::thread;
+use std::time::Instant;
+
+use redstart_base::resp::encode;
+use redstart_base::resp::reader::Element;
+
+use crate::connection::elements;
+use crate::stat::sample::Connection;
+
+/// The number of keys in one pipeline, and in one reply of SCAN. Each takes the server about a millisecond.
+pub const BATCH_KEYS: usize = 200;
+const SCAN_COUNT: &[u8] = b"2000";
+/// The number of elements from which Redis estimates the size of a collection. Its default of 5 is too few if the
+/// elements differ in size.
+const ELEMENT_SAMPLES: &[u8] = b"32";
+
+#[derive(Clone, Debug)]
+pub struct Key {
+    pub database: u32,
+    pub name: Vec<u8>,
+    pub kind: String,
+    pub bytes: u64,
+    pub has_ttl: bool,
+}
+
+/// The keys of one database.
+pub trait Keys {
+    /// Returns up to `BATCH_KEYS` random names, which may repeat.
+    fn random(&mut self) -> Result<Vec<Vec<u8>>, String>;
+
+    /// Passes some names to `visit`, like SCAN. Returns the next cursor, which is 0 at the end.
+    fn scan(&mut self, cursor: u64, visit: &mut dyn FnMut(&[u8])) -> Result<u64, String>;
+
+    /// Measures up to `BATCH_KEYS` keys. Omits those that have been deleted or migrated.
+    fn measure(&mut self, names: &[Vec<u8>]) -> Result<Vec<Key>, String>;
+}
+
+pub struct Probe<'a> {
+    conn: &'a mut Connection,
+    database: u32,
+    /// After each pipeline, the probe pauses for this multiple of the time that the pipeline took.
+    pause_factor: u32,
+}
+
+impl<'a> Probe<'a> {
+    pub fn select(conn: &'a mut Connection, database: u32, pause_factor: u32) -> Result<Probe<'a>, String> {
+        conn.call_checked(&[b"SELECT", database.to_string().as_bytes()])?;
+        Ok(Probe { conn, database, pause_factor })
+    }
+
+    fn pipeline<'w>(&mut self, commands: impl Iterator<Item = Vec<&'w [u8]>>) -> Result<Vec<u8>, String> {
+        let (mut requests, mut count) = (Vec::new(), 0);
+        for command in commands {
+            encode::request(&mut requests, command.into_iter());
+            count += 1;
+        }
+        let begun = Instant::now();
+        let replies = self.conn.pipeline(&requests, count)?;
+        thread::sleep(begun.elapsed() * self.pause_factor);
+        Ok(replies)
+    }
+}
+
+/// Returns the first error among `replies`, unless it only says that a key is now on another node.
+fn check(replies: &[Element<'_>]) -> Result<(), String> {
+    let is_redirect = |text: &[u8]| [&b"MOVED "[..], b"ASK "].iter().any(|code| text.starts_with(code));
+    replies.iter().try_for_each(|reply| match reply {
+        Element::Error(text) if !is_redirect(text) => Err(String::from_utf8_lossy(text).into_owned()),
+        _ => Ok(()),
+    })
+}
+
+impl Keys for Probe<'_> {
+    fn random(&mut self) -> Result<Vec<Vec<u8>>, String> {
+        let replies = self.pipeline((0..BATCH_KEYS).map(|_| vec![&b"RANDOMKEY"[..]]))?;
+        let replies = elements(&replies);
+        check(&replies)?;
+        let name = |reply: &Element<'_>| if let Element::Bulk(name) = reply { Some(name.to_vec()) } else { None };
+        Ok(replies.iter().filter_map(name).collect())
+    }
+
+    fn scan(&mut self, cursor: u64, visit: &mut dyn FnMut(&[u8])) -> Result<u64, String> {
+        let cursor = cursor.to_string();
+        let reply = self.pipeline([vec![&b"SCAN"[..], cursor.as_bytes(), b"COUNT", SCAN_COUNT]].into_iter())?;
+        let reply = elements(&reply);
+        check(&reply[..reply.len().min(1)])?;
+        let unexpected = || "unexpected reply to SCAN".to_owned();
+        let [Element::Array(2), Element::Bulk(cursor), Element::Array(_), names @ ..] = &reply[..] else {
+            return Err(unexpected());
+        };
+        for name in names {
+            if let Element::Bulk(name) = name {
+                visit(name);
+            }
+        }
+        redstart_base::num::parse_u64(cursor).ok_or_else(unexpected)
+    }
+
+    fn measure(&mut self, names: &[Vec<u8>]) -> Result<Vec<Key>, String> {
+        let commands = names.iter().map(Vec::as_slice).flat_map(|name| {
+            let usage: Vec<&[u8]> = vec![b"MEMORY", b"USAGE", name, b"SAMPLES", ELEMENT_SAMPLES];
+            [usage, vec![&b"TYPE"[..], name], vec![&b"PTTL"[..], name]]
+        });
+        let replies = self.pipeline(commands)?;
+        let replies = elements(&replies);
+        check(&replies)?;
+        let key = |(name, replies): (&Vec<u8>, &[Element<'_>])| match *replies {
+            // PTTL returns -1 for a key without a TTL, and -2 for a missing key.
+            [Element::Int(bytes @ 0..), Element::Status(kind), Element::Int(ttl @ -1..)] => Some(Key {
+                database: self.database,
+                name: name.clone(),
+                kind: String::from_utf8_lossy(kind).into_owned(),
+                bytes: bytes as u64,
+                has_ttl: ttl >= 0,
+            }),
+            _ => None,
+        };
+        Ok(names.iter().zip(replies.chunks(3)).filter_map(key).collect())
+    }
+}
