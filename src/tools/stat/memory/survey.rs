@@ -26,6 +26,8 @@ const SAMPLE_KEYS: u64 = 50_000;
 const DATABASE_SAMPLE_MIN: u64 = 2_000;
 /// A scan covers this multiple of the sample even after the time limit, because a shorter one would add little.
 const SCAN_FACTOR_MIN: u64 = 4;
+/// While memory is unexplained, a scan continues for up to this multiple of the time limit.
+const OVERTIME_FACTOR: u32 = 4;
 /// A sample settles a pattern only if it has this many of its keys.
 const SETTLED_KEYS_MIN: u64 = 30;
 /// Every set of patterns with `PRECISE_SHARE` of the memory gets at most this relative standard error. Three standard
@@ -40,7 +42,7 @@ pub const LARGEST_MAX: usize = 10;
 /// How much load a survey may cause.
 #[derive(Clone, Copy)]
 pub struct Effort {
-    /// The time after which scans stop. `None` measures every key.
+    /// The time after which scans stop, unless memory is unexplained. `None` measures every key.
     pub time_limit: Option<Duration>,
     /// See [`Probe`].
     pub pause_factor: u32,
@@ -71,10 +73,12 @@ impl Survey {
         let mut survey = Survey { tables: uncounted_tables(info, &parts, keys), ..Survey::default() };
         let mut unexplained = parts.bytes(Part::Keys) - survey.tables;
         let end = effort.time_limit.map(|limit| Instant::now() + limit);
+        let overtime_end = Instant::now() + effort.time_limit.unwrap_or_default() * OVERTIME_FACTOR;
         let mut databases = Vec::new();
         for (number, size) in sizes {
             let sample_size = (SAMPLE_KEYS.saturating_mul(size) / keys.max(1)).max(DATABASE_SAMPLE_MIN);
-            let mut database = Database::new(Plan { keys: size, sample_size, memory: parts.used(), end });
+            let plan = Plan { keys: size, sample_size, memory: parts.used(), expected: unexplained, end, overtime_end };
+            let mut database = Database::new(plan);
             database.estimate(&mut Probe::select(conn, number, effort.pause_factor)?)?;
             unexplained -= database.bytes();
             databases.push((number, database));
@@ -123,7 +127,10 @@ struct Plan {
     sample_size: u64,
     /// The server's `used_memory`.
     memory: f64,
+    /// The memory of the keys that earlier databases do not explain.
+    expected: f64,
     end: Option<Instant>,
+    overtime_end: Instant,
 }
 
 /// The patterns whose keys a scan need not measure.
@@ -131,6 +138,12 @@ struct Plan {
 struct Settled {
     patterns: Patterns,
     names: BTreeSet<Vec<u8>>,
+}
+
+impl Settled {
+    fn has(&self, name: &Name) -> bool {
+        matches!(name, Name::Pattern(pattern) if self.names.contains(pattern))
+    }
 }
 
 /// The survey of one database.
@@ -234,8 +247,7 @@ impl Database {
                     groups.add(Name::Pattern(Patterns::default().of(&key.name)), Tally::of(&key));
                 }
             }
-            let is_late = self.plan.end.is_some_and(|end| Instant::now() >= end);
-            if cursor == 0 || is_late && listed >= SCAN_FACTOR_MIN * self.plan.sample_size {
+            if cursor == 0 || self.may_stop(&groups, listed, settled) {
                 break cursor == 0;
             }
         };
@@ -247,7 +259,7 @@ impl Database {
             // SCAN follows the hash values of the names, so its beginning is a random sample too.
             groups.extrapolate(listed, self.plan.keys);
         }
-        self.groups.0.retain(|name, _| matches!(name, Name::Pattern(pattern) if settled.names.contains(pattern)));
+        self.groups.0.retain(|name, _| settled.has(name));
         self.measured = measured + self.groups.0.values().map(|tally| tally.measured).sum::<u64>();
         self.groups.merge(groups);
         self.listed = listed;
@@ -255,6 +267,18 @@ impl Database {
             self.plan.keys = listed;
         }
         Ok(())
+    }
+
+    /// Returns true if a scan that has found `scanned` among `listed` names should end early.
+    fn may_stop(&self, scanned: &Groups, listed: u64, settled: &Settled) -> bool {
+        let Plan { keys, sample_size, memory, expected, end, overtime_end } = self.plan;
+        if end.is_none_or(|end| Instant::now() < end) || listed < SCAN_FACTOR_MIN * sample_size {
+            return false;
+        }
+        let replaced: f64 =
+            self.groups.0.iter().filter(|(name, _)| !settled.has(name)).map(|(_, tally)| tally.bytes).sum();
+        let explained = self.bytes() - replaced + scanned.bytes() * keys as f64 / listed as f64;
+        expected - explained <= memory * NOTABLE_SHARE || Instant::now() >= overtime_end
     }
 
     fn finish(mut self) -> Survey {
@@ -316,7 +340,8 @@ mod tests {
         let mut names: Vec<Vec<u8>> = sizes.keys().cloned().collect();
         names.sort_by_cached_key(|_| rng.next_u64());
         let (keys, memory) = (names.len() as u64, sizes.values().sum::<u64>() as f64);
-        let plan = Plan { keys, sample_size: 4000, memory, end: Some(Instant::now() + time_limit) };
+        let end = Instant::now() + time_limit;
+        let plan = Plan { keys, sample_size: 4000, memory, expected: memory, end: Some(end), overtime_end: end };
         (Fake { names, sizes, rng }, Database::new(plan))
     }
 
@@ -345,6 +370,14 @@ mod tests {
         database.measure_all_in_time(&mut fake).unwrap();
         let survey = database.finish();
         assert_eq!((accuracy(&fake, &survey, "item"), &survey.largest[0].name[..]), ((1.0, false), &b"item:7"[..]));
+    }
+
+    #[test]
+    fn survey_scans_past_its_time_limit_while_memory_is_unexplained() {
+        let (mut fake, mut database) = skewed(Duration::ZERO);
+        database.plan.overtime_end += Duration::from_secs(3600);
+        database.estimate(&mut fake).unwrap();
+        assert_eq!(accuracy(&fake, &database.finish(), "queue").0, 1.0);
     }
 
     #[test]
