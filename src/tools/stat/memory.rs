@@ -23,7 +23,7 @@ pub use survey::{Effort, Survey};
 const PREFIX_ROWS_MAX: usize = 24;
 /// Unexplained memory is worth a search and a note if it is more than this share of `used_memory`.
 const NOTABLE_SHARE: f64 = 0.02;
-/// Below this size, the server's own small allocations can be the unexplained memory.
+/// Below this size for each server, its own small allocations can be the unexplained memory.
 const NOTABLE_BYTES: f64 = 1e6;
 
 /// Returns `INFO all` with the size of the search indexes, which Redis and older releases report only in `INFO search`.
@@ -131,7 +131,9 @@ impl Breakdown {
     /// Adds up servers, each given by its INFO and its survey. The keys of a server without a survey get one row.
     pub fn of<'a>(servers: impl IntoIterator<Item = (&'a Info, Option<&'a Survey>)>) -> Breakdown {
         let (mut parts, mut sum, mut unsurveyed) = (Parts::default(), None::<Survey>, 0.0);
+        let mut notable = 0.0;
         for (info, survey) in servers {
+            notable += NOTABLE_BYTES;
             let own = Parts::of(info);
             parts.add(&own);
             match survey {
@@ -146,15 +148,15 @@ impl Breakdown {
         let mut breakdown =
             Breakdown { total: parts.total(), used: parts.used(), parts: rows, prefixes, largest, notes };
         if let Some(survey) = sum.filter(|survey| survey.keys > 0) {
-            breakdown.divide_keys(survey, parts.bytes(Part::Keys) - unsurveyed);
+            breakdown.divide_keys(survey, parts.bytes(Part::Keys) - unsurveyed, notable);
             let missing = Row::new("keys of servers that were not measured", unsurveyed, false);
             breakdown.prefixes.extend((unsurveyed > 0.0).then_some(missing));
         }
         breakdown
     }
 
-    /// Divides `bytes`, the memory of the surveyed keys according to INFO.
-    fn divide_keys(&mut self, mut survey: Survey, bytes: f64) {
+    /// Divides `bytes`, the memory of the surveyed keys according to INFO. A rest below `notable` gets no note.
+    fn divide_keys(&mut self, mut survey: Survey, bytes: f64, notable: f64) {
         self.notes.push(method(&survey));
         survey.groups.collapse();
         survey.groups.reduce(PREFIX_ROWS_MAX);
@@ -172,7 +174,7 @@ impl Breakdown {
         let tables = survey.tables.min(rest);
         let rows = [Row::new("hash tables of the keys", tables, true), Row::new("not attributed", rest - tables, true)];
         self.prefixes.extend(rows.into_iter().filter(|row| row.bytes >= 1.0));
-        if rest - tables > NOTABLE_BYTES.max(self.used * NOTABLE_SHARE) {
+        if rest - tables > notable.max(self.used * NOTABLE_SHARE) {
             let cause = if survey.measured < survey.keys {
                 "It can be overhead of tables and indexes, or a few large keys that were not measured. \
                  redis-stat keys --exact measures all."
