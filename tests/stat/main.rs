@@ -10,6 +10,7 @@ mod checks;
 mod dashboard;
 mod man_pages;
 mod measured;
+mod memory;
 mod modes;
 mod page;
 mod program;

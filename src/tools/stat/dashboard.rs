@@ -11,6 +11,7 @@ mod big_keys;
 mod commands;
 mod history;
 mod hot_keys;
+mod memory;
 mod problems;
 mod sentinels;
 mod stalls;
@@ -30,6 +31,7 @@ use big_keys::BigKeys;
 use commands::CommandTimes;
 use history::{History, Round, SERIES};
 use hot_keys::HotKeys;
+use memory::MemoryPanel;
 use sentinels::SentinelWatch;
 use timeline::Timeline;
 use topology::Group;
@@ -49,6 +51,7 @@ pub struct Dashboard {
     sentinels: Workers<SentinelWatch>,
     hot_keys: Option<Workers<HotKeys>>,
     big_keys: Option<Workers<BigKeys>>,
+    memory: MemoryPanel,
     timeline: Timeline,
     commands: CommandTimes,
 }
@@ -92,6 +95,7 @@ impl Dashboard {
             sentinels: Workers::new(),
             hot_keys: options.hot_keys.then(Workers::new),
             big_keys: options.big_keys.then(Workers::new),
+            memory: MemoryPanel::new(options.prefixes),
             timeline: Timeline::default(),
             commands: CommandTimes::default(),
         }
@@ -118,6 +122,7 @@ impl Dashboard {
             "events": self.timeline.json(),
             "commands": self.commands.json(),
             "commands_seconds": self.commands.seconds(),
+            "memory": self.memory.update(&fleet.members),
             "hot_keys": self.hot_keys.as_ref().map(|workers| by_server(workers.reports())),
             "big_keys": self.big_keys.as_ref().map(|workers| by_server(workers.reports())),
         });

@@ -4,6 +4,7 @@ import { renderCharts } from "./charts.js";
 import { byId, el, patch } from "./dom.js";
 import * as format from "./format.js";
 import { History } from "./history.js";
+import { renderMemory } from "./memory.js";
 import { renderStalls } from "./stalls.js";
 import { renderStatus } from "./status.js";
 import { renderTables } from "./tables.js";
@@ -42,6 +43,7 @@ function render() {
   renderTimeline(state);
   renderStalls(state, selected);
   renderCharts(state, history, selected, range);
+  renderMemory(state, selected);
   renderTables(state, history, selected);
 }
 

@@ -33,7 +33,7 @@ export function renderTables({ overview, servers }, history, selected) {
 
 export const heading = (title, note) => el("header", el("h2", title), note && el("span.muted", note));
 export const empty = (...content) => el("p.empty", el("span", content));
-const optIn = (flag, purpose) => empty("Start redis-stat with ", el("code", flag), ` to ${purpose}.`);
+export const optIn = (flag, purpose) => empty("Start redis-stat with ", el("code", flag), ` to ${purpose}.`);
 
 // Each column is a title, the class of its cells, and a function that returns the content of a row's cell.
 export function table(rows, ...columns) {
