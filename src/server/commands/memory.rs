@@ -164,7 +164,7 @@ fn proportions(reply: &mut ReplyBuf, report: &MemoryReport) {
 
 pub const MEMORY_DOCTOR: ServerCommand = command(
     |srv, call| {
-        let info = Info::parse(&info::generate(srv, [&b"memory"[..], b"keyspace"].into_iter()));
+        let info = Info::parse(&info::generate(srv, [&b"memory"[..], b"keyspace"].into_iter(), None));
         let report = doctor(&srv.memory_report(), &info, srv.clients.len() as u64);
         call.reply.verbatim("txt", report.as_bytes());
         Ok(())
