@@ -19,6 +19,7 @@ pub mod ids;
 pub mod master;
 pub mod position;
 pub mod replica;
+pub mod restart;
 pub mod shutdown_record;
 
 use redstart_base::resp::encode;

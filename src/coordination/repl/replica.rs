@@ -28,6 +28,7 @@ use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
 
 use super::group::Hello;
+use super::restart::Claim;
 use super::{LogLine, command};
 pub(super) use handshake::ANNOUNCED_VALKEY_VERSION;
 use handshake::Step;
@@ -284,6 +285,10 @@ pub struct MasterLink {
     pub withholds_offset: bool,
     /// What the next or current handshake tells the master, if `min-replicas-to-ack` is set.
     pub group_hello: Option<Hello>,
+    /// What the next or current handshake says about the data from this master, in case that has restarted.
+    pub claim: Option<Claim>,
+    /// True if the link has been online at the present address.
+    has_followed: bool,
     /// True if the replica had keys when it connected.
     pub has_keys: bool,
     /// True if the master has said in the last handshake that it has a group for this replica to join.
@@ -331,6 +336,8 @@ impl MasterLink {
             skipped_at: None,
             withholds_offset: false,
             group_hello: None,
+            claim: None,
+            has_followed: false,
             has_keys: false,
             master_has_group: false,
             node: None,
@@ -361,6 +368,7 @@ impl MasterLink {
     /// master.
     pub fn retarget(&mut self, address: Address, now: Millis) {
         self.disconnect(now, true);
+        self.has_followed &= self.address == address;
         self.address = address;
         self.failure = None;
         self.immediate_retries = 0;
@@ -743,6 +751,7 @@ impl MasterLink {
         self.state =
             State::Online(Online { id, offset, read: offset, db, since: now, acked: now, ack_interval: ACK_MS });
         self.resume = None;
+        self.has_followed = true;
         self.last_io = now;
         self.down_since = None;
         self.failure = None;
@@ -867,6 +876,12 @@ impl MasterLink {
     pub fn data_age(&self, now: Millis) -> Option<i64> {
         let since = if self.is_online() { Some(self.last_io) } else { self.last_stream_io };
         since.map(|since| now.since(since))
+    }
+
+    /// Returns the replication id and the age of the dataset, if the link is down and this process has received that
+    /// dataset from the present address.
+    pub fn followed(&self, now: Millis) -> Option<(RunId, i64)> {
+        Some((self.resume.filter(|_| self.has_followed)?.id, self.data_age(now)?.max(0)))
     }
 
     pub fn progress(&self, now: Millis) -> Option<Progress> {

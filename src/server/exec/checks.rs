@@ -10,6 +10,7 @@
 
 use redstart_base::errors;
 use redstart_base::resp::Proto;
+use redstart_coordination::repl::restart::PING_REFUSAL;
 use redstart_coordination::sentinel::HELLO_CHANNEL;
 use redstart_store::call::{Args, ClientIndex, CmdError, CmdResult};
 use redstart_store::command::spec::{
@@ -23,6 +24,7 @@ use crate::client::Flags;
 use crate::client::acl::db_context;
 use crate::commands::{debug, module};
 use crate::exec::registry::{CommandId, Handler};
+use crate::replication::restart::BEHIND;
 use crate::sentinel::lease::NO_LEASE;
 
 /// The input of the checks that decide whether a command may run.
@@ -114,6 +116,7 @@ const CHECKS: &[(SlowPathFlags, Check)] = &[
     (SlowPathFlags::ACL, permitted),
     (SlowPathFlags::CLIENT, master_redirect),
     (SlowPathFlags::CLUSTER, cluster_redirect),
+    (SlowPathFlags::BEHIND, behind_replica),
     (SlowPathFlags::MEMORY, memory),
     (SlowPathFlags::DISK_ERROR, disk_error),
     (SlowPathFlags::MIN_REPLICAS, min_replicas),
@@ -170,6 +173,8 @@ bitflags::bitflags! {
         const CLIENT = 1 << 16;
         /// The client's user has ACL restrictions.
         const ACL = 1 << 17;
+        /// This master has restarted with older data than one of its replicas.
+        const BEHIND = 1 << 18;
     }
 }
 
@@ -317,6 +322,17 @@ fn master_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
 /// Redirects the command if this cluster node does not serve its slot.
 fn cluster_redirect(v: &CheckContext<'_>) -> Result<(), CmdError> {
     v.srv.check_cluster_redirect(v.client_index, v.command_id, v.args)
+}
+
+/// Rejects the use of outdated data. A save would also make that data look recent to the next start.
+fn behind_replica(v: &CheckContext<'_>) -> Result<(), CmdError> {
+    match v.spec.name {
+        _ if !v.srv.is_behind_replica() => Ok(()),
+        "ping" if v.srv.replication.restart.awaits_failover() => Err(CmdError::Fixed(PING_REFUSAL)),
+        "ping" | "save" | "bgsave" => Err(BEHIND),
+        _ if v.uses_data() => Err(BEHIND),
+        _ => Ok(()),
+    }
 }
 
 fn memory(v: &CheckContext<'_>) -> Result<(), CmdError> {

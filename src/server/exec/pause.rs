@@ -49,10 +49,12 @@ pub enum PausePurpose {
     /// This promoted cluster node is waiting for its term and its first replicas (`min-replicas-to-ack`). Reads are
     /// postponed too.
     Election,
+    /// This master has restarted after a crash, and waits for its replicas to reconnect.
+    Restart,
 }
 
 impl PausePurpose {
-    const ALL: [PausePurpose; 8] = [
+    const ALL: [PausePurpose; 9] = [
         PausePurpose::Command,
         PausePurpose::Shutdown,
         PausePurpose::FailedStop,
@@ -61,9 +63,10 @@ impl PausePurpose {
         PausePurpose::Lease,
         PausePurpose::Handover,
         PausePurpose::Election,
+        PausePurpose::Restart,
     ];
 
-    /// Returns the value of `paused_reason` in INFO. The names are Valkey's, except those for write leases.
+    /// Returns the value of `paused_reason` in INFO. The names are Valkey's, except those for leases and restarts.
     pub fn name(self) -> &'static str {
         match self {
             PausePurpose::Command => "client_pause",
@@ -71,6 +74,7 @@ impl PausePurpose {
             PausePurpose::Failover | PausePurpose::Election => "failover_in_progress",
             PausePurpose::Majority => "cluster_majority",
             PausePurpose::Lease => "sentinel_lease",
+            PausePurpose::Restart => "restart_check",
             PausePurpose::Handover => "slot_migration_in_progress",
         }
     }
@@ -242,6 +246,7 @@ impl Server {
         self.pause.is_on()
             || self.config.import_mode
             || self.cluster_refuses_sync()
+            || self.is_behind_replica()
             || !self.pause.replaying_clients.is_empty()
             || self.replication.is_replica()
             || self.replication.lease.rejects_writes()
@@ -274,9 +279,10 @@ impl Server {
         let spec = self.registry.entry(command_id).spec;
         // While waiting for the sentinels to renew the write lease, do not postpone PUBLISH. Sentinels send their hello
         // messages with it, and the lease renewal that ends the pause may be pipelined after a hello.
-        let is_for_lease =
-            self.pause.current.iter().flatten().count() == 1 && self.pause.is_on_for(PausePurpose::Lease);
-        if is_for_lease && spec.name == "publish" {
+        // After a restart, their PINGs would wait in the same way.
+        let spares_publish =
+            |purpose| matches!(purpose, PausePurpose::Lease | PausePurpose::Restart) || !self.pause.is_on_for(purpose);
+        if spec.name == "publish" && PausePurpose::ALL.into_iter().all(spares_publish) {
             return false;
         }
         match scope {

@@ -669,7 +669,10 @@ impl Loader {
             // Names that start with `%` mark informational fields, which are logged.
             [b'%', ..] => log::info!("RDB '{}': {}", name.escape_ascii(), value.escape_ascii()),
             b"redis-ver" | b"valkey-ver" => log::info!("Loading RDB produced by version {}", value.escape_ascii()),
-            b"ctime" => log::info!("RDB age {} seconds", (srv.clock.now().secs() - number()).max(0)),
+            b"ctime" => {
+                srv.persistence.loaded_rdb_time = Some(number());
+                log::info!("RDB age {} seconds", (srv.clock.now().secs() - number()).max(0));
+            }
             b"used-mem" => {
                 let bytes = number().max(0);
                 log::info!("RDB memory usage when created {:.2} Mb", bytes as f64 / (1 << 20) as f64);

@@ -26,6 +26,7 @@ pub use load::Loading;
 
 use redstart_base::millis::Millis;
 use redstart_coordination::repl::freshness::Evidence;
+use redstart_coordination::repl::restart::Loaded;
 use redstart_os::sys::clock;
 use redstart_os::sys::fork::Pid;
 use redstart_os::sys::fsync::{self, Exemption};
@@ -92,6 +93,10 @@ pub struct Persistence {
     is_load_incomplete: bool,
     /// What the start has found, without the records of a cluster node or a group.
     pub evidence: Evidence<'static>,
+    /// The Unix time at which the last loaded RDB was created.
+    loaded_rdb_time: Option<i64>,
+    /// What the start has loaded, if a replica may have newer data that nobody has chosen to discard.
+    pub loaded_after_crash: Option<Loaded>,
 }
 
 impl Persistence {
@@ -121,6 +126,8 @@ impl Persistence {
             source: DataSource::Nothing,
             is_load_incomplete: false,
             evidence: Evidence::default(),
+            loaded_rdb_time: None,
+            loaded_after_crash: None,
         }
     }
 

@@ -108,6 +108,8 @@ impl Persistence {
             // The snapshot has all data, so a start with `appendonly no` need not load the AOF.
             self.aof.remove_marker(config);
         }
+        // Without a record, the next start would count as a crash, and yield to a replica with newer data.
+        let may_have_replicas = position.is_some() && !config.cluster_enabled;
         let position = position.filter(|_| !self.aof.differs_from_stream);
         let earlier = position.map(|_| earlier).unwrap_or_default();
         let has_aof = self.aof.has_whole_dataset(config);
@@ -117,7 +119,7 @@ impl Persistence {
             true => position.is_some() || has_saved || has_group,
             false => has_saved && (has_group || earlier != EarlierPositions::default()),
         };
-        if !is_useful {
+        if !is_useful && !may_have_replicas {
             return;
         }
         let aof = if has_aof { fingerprint(config, &self.aof.file_paths()) } else { None };

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use redstart_base::errors::reason;
 use redstart_coordination::repl::freshness::Freshness;
+use redstart_coordination::repl::restart::Loaded;
 use redstart_os::sys::{clock, temp_files};
 use redstart_store::config::Config;
 use redstart_store::config::fix::shell_word;
@@ -75,6 +76,7 @@ impl Server {
         }
         self.persistence.aof.adopt_single_file(&self.bio, &self.config)?;
         let freshness = self.restore_position();
+        self.persistence.loaded_after_crash = self.loaded_after_crash(&facts);
         let snapshot = self.config.snapshot_path();
         match choice {
             Choice::Aof { keeps_snapshot } => self.settle_unloaded_snapshot(&snapshot, keeps_snapshot, &freshness),
@@ -178,6 +180,25 @@ impl Server {
             self.replication.backlog.set_lost_control_range(last_write..position.offset);
         }
         freshness
+    }
+
+    /// Describes the loaded data, unless it is to prevail over that of the replicas: after a clean shutdown, if an
+    /// operator has put the snapshot in place, or if it comes from an AOF, which normally has every write.
+    fn loaded_after_crash(&self, facts: &Facts) -> Option<Loaded> {
+        let evidence = &self.persistence.evidence;
+        match (self.persistence.source, facts.snapshot) {
+            _ if evidence.shutdown_record.is_some() => None,
+            (DataSource::Nothing, _) => Some(Loaded::Nothing),
+            (DataSource::Snapshot, SnapshotFacts::Own { is_copy: false, .. }) => {
+                let age_ms = |secs: i64| self.clock.now().0.checked_sub(secs.checked_mul(1_000)?).filter(|ms| *ms >= 0);
+                Some(Loaded::Snapshot {
+                    position: evidence.snapshot_position.map(|position| (position.id, position.offset)),
+                    saved_at: self.persistence.loaded_rdb_time.and_then(age_ms).map(|ms| self.clock.steady().plus(-ms)),
+                })
+            }
+            (DataSource::Snapshot, _) => None,
+            _ => facts.aof.is_some_and(|aof| aof.is_unused).then_some(Loaded::Nothing),
+        }
     }
 
     /// Decides whether the next save may replace the snapshot, after the AOF has been loaded instead.

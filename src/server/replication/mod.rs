@@ -10,6 +10,7 @@
 
 use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
+use redstart_coordination::repl::restart::RestartCheck;
 use redstart_coordination::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
 use redstart_os::sys::alloc::unforked::UnforkedBuffer;
 use redstart_store::call::effects::{PropagationBuffer, Targets};
@@ -26,6 +27,7 @@ const GETACK_FSYNC: &[u8] = b"FSYNC";
 pub mod group;
 pub mod master;
 pub mod replica;
+pub(crate) mod restart;
 
 pub use replica::{LocalExpires, ReplicaState};
 
@@ -35,6 +37,7 @@ pub struct Replication {
     pub backlog: Backlog,
     pub replicas: Replicas,
     pub failover: Failover,
+    pub restart: RestartCheck,
     /// The state of the write lease that sentinels grant to this master. It determines whether the master may accept
     /// writes.
     pub lease: LeaseState,
@@ -68,6 +71,7 @@ impl Replication {
             backlog: Backlog::new(backlog_size, UnforkedBuffer::default()),
             replicas: Replicas::new(now),
             failover: Failover::default(),
+            restart: RestartCheck::default(),
             lease: LeaseState::default(),
             group: group::AckGroup::default(),
             master: master::Master::default(),

@@ -208,6 +208,7 @@ impl Server {
         let now = self.clock.steady();
         self.replication.fix_group_position();
         let Some(replica) = &mut self.replication.replica_state else {
+            self.close_restart_check();
             self.update_lease_on_promotion(true);
             return false;
         };
@@ -241,6 +242,7 @@ impl Server {
             self.replication.local_expires.clear(&self.bio);
         }
         roles::on_role_changed(self);
+        self.apply_restart_state();
         self.refresh_replica_slow_path_flags();
         self.update_disk_error_flag();
         self.refresh_hide_expired();
@@ -418,6 +420,7 @@ impl Server {
             }
         }
         let (StreamStart::Continued { db, .. } | StreamStart::Loaded { db, .. }) = start;
+        self.close_restart_check();
         self.begin_stream(db);
         self.record_applied_offset();
         self.update_cluster_data_state();

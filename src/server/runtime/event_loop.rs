@@ -256,6 +256,7 @@ impl Server {
         self.tick_cluster();
         self.tick_sentinel();
         self.poll_rdb_validator();
+        self.poll_restart_check();
         if !self.persistence.aof.readers.is_empty() {
             self.serve_aof_readers();
         }

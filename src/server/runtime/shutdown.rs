@@ -292,7 +292,8 @@ impl Server {
         }
         self.persistence.aof.record_leftover_at_exit(&self.config);
         let save = match options.saving {
-            ShutdownSave::ByConfig => !self.config.save.is_empty(),
+            // A new snapshot of outdated data would look recent to the next start.
+            ShutdownSave::ByConfig => !self.config.save.is_empty() && !self.is_behind_replica(),
             ShutdownSave::Yes => true,
             ShutdownSave::No => false,
         };
@@ -328,6 +329,8 @@ impl Server {
         let mut is_clean = self.persistence.loading.is_none() && !self.exec.has_flag(SlowPathFlags::BUSY);
         // A restored AOF does not end at this server's replication offset.
         is_clean &= !self.is_aof_replaced() && !self.persistence.aof.has_lost_files();
+        // A restart must not put outdated data in charge.
+        is_clean &= !self.replication.restart.is_behind();
         if let Err(error) = self.finish_aof() {
             // Exit although the final AOF write failed. The clients of those writes have received errors.
             log::warn!("{error}. Exiting anyway.");

@@ -176,7 +176,7 @@ impl Server {
     }
 
     /// Returns true if new writes would survive a kill: in the AOF, on the master, or on a replica in a cluster. Outside a
-    /// cluster, the replicas of a master that restarts at once sync from its old files.
+    /// cluster, only some replicas keep their data from a master that restarts with its old files.
     fn writes_survive_kill(&self) -> bool {
         let has_replica = self.replication.replicas.iter().any(|replica| replica.state == PeerState::Online);
         self.persistence.aof.is_loadable() || self.replication.is_replica() || self.cluster.is_some() && has_replica

@@ -229,6 +229,7 @@ fn listen_and_load(srv: &mut Server, background: bool, daemon: &mut Option<Daemo
         crate::replication::group::update(srv);
     }
     srv.resume_lease();
+    srv.begin_restart_check();
     banner::log_ready(&srv.config);
     notify_supervisor(if srv.replication.is_replica() {
         "STATUS=Ready to accept connections as a replica, which has yet to sync with its master\nREADY=1\n"

@@ -10,6 +10,7 @@ use redstart_base::quote::split_args;
 
 use crate::repl::group::{self, Hello};
 use crate::repl::replica::ANNOUNCED_VALKEY_VERSION;
+use crate::repl::restart::Claim;
 
 /// The maximum length of `ip-address`, one byte less than the buffer in C Redis.
 const ADDRESS_MAX: usize = 255;
@@ -50,6 +51,8 @@ pub struct Options {
     pub node_id: Option<RunId>,
     /// `ack-group`: the state of a replica that has `min-replicas-to-ack` set.
     pub group: Option<Hello>,
+    /// The data that the replica has received from this address before it lost its link.
+    pub claim: Option<Claim>,
 }
 
 /// The offsets reported by REPLCONF ACK.
@@ -90,7 +93,7 @@ impl Options {
                 }
                 b"capa" if value.eq_ignore_ascii_case(b"eof") => self.eof = true,
                 b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.psync2 = true,
-                b"capa" => {}
+                b"capa" => self.claim = Claim::parse(value).or(self.claim),
                 b"version" => {
                     self.valkey = value != ANNOUNCED_VALKEY_VERSION && major(value) >= FIRST_VALKEY_WITH_FIELD_TTLS
                 }

@@ -17,6 +17,7 @@ use redstart_base::num;
 use super::link_failure::{Cause, quote};
 use super::{Action, Consumed, MasterLink, Phase, Resume, Retry, State, StreamStart};
 use crate::repl::replica::transfer::{Kind, Transfer};
+use crate::repl::restart;
 
 /// The maximum length of a reply line.
 const LINE_MAX: usize = 1024;
@@ -96,7 +97,7 @@ impl MasterLink {
     /// Handles the reply to PING. Authentication errors are accepted, because AUTH is sent next.
     fn on_pong(&mut self, now: Millis, line: &[u8]) {
         const ACCEPTED: [&[u8]; 4] = [b"+", b"-NOAUTH", b"-NOPERM", b"-ERR operation not permitted"];
-        if !ACCEPTED.iter().any(|start| line.starts_with(start)) {
+        if !ACCEPTED.iter().any(|start| line.starts_with(start)) && !restart::is_ping_refusal(line) {
             self.warning(format!("Error reply to PING from master: '{}'", quote(line)));
             return self.abort_handshake(now, cause_of(line), Retry::Delayed);
         }
@@ -107,7 +108,10 @@ impl MasterLink {
         if let Some(ip) = self.settings.announce_ip.clone() {
             self.send(&[b"REPLCONF", b"ip-address", &ip]);
         }
-        self.send(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]);
+        match self.claim.map(|claim| claim.to_string()) {
+            Some(claim) => self.send(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", claim.as_bytes()]),
+            None => self.send(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"]),
+        }
         // The node id comes last, because a master applies the options before the first one that it rejects.
         match self.node.map(|node| node.replica_id) {
             Some(id) => {
@@ -371,6 +375,9 @@ fn cause_of(line: &[u8]) -> Cause {
     if let Some(why) = error.strip_prefix(b"NOMASTERLINK min-replicas-to-ack: ") {
         let is_other_group = why == Refusal::OtherGroup.text().as_bytes();
         return if is_other_group { Cause::OtherGroup } else { Cause::RefusedByGroup(quote(why)) };
+    }
+    if error == restart::DATA_REFUSAL.as_bytes() {
+        return Cause::MasterBehind;
     }
     let code = error.split(|b| *b == b' ').next().unwrap_or(b"");
     match code {

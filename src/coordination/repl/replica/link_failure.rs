@@ -44,6 +44,8 @@ pub(crate) enum Cause {
     Loading,
     Busy,
     NoMasterLink,
+    /// The master has restarted with older data than one of its replicas.
+    MasterBehind,
     Rejected(String),
     BadSnapshot(String),
     InvalidStream(String),
@@ -122,6 +124,9 @@ impl Cause {
             Cause::Loading => format!("{at} is loading its dataset; the link will come up when loading finishes"),
             Cause::NoMasterLink => {
                 format!("{at} is itself a replica and not in sync with its own master, or is failing over")
+            }
+            Cause::MasterBehind => {
+                format!("this replica keeps its data, because {at} has restarted with older data than a replica")
             }
             Cause::Rejected(reply) => format!("{at} rejected the replication request: {reply}"),
             Cause::BadSnapshot(what) => format!("the RDB sent by {at} cannot be loaded: {what}"),
@@ -260,6 +265,7 @@ impl Cause {
             | Cause::FallbackPasswordRejected
             | Cause::Loading
             | Cause::Busy
+            | Cause::MasterBehind
             | Cause::OtherGroup
             | Cause::OtherGroupInCluster
             | Cause::NoMasterLink => {}

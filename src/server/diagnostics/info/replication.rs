@@ -26,6 +26,9 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
         );
     }
     out.line("master_failover_state", replication.failover.state_name());
+    if srv.is_behind_replica() {
+        out.flag("master_behind_replica", true);
+    }
     if let Some((state, why)) = replication.lease.info_fields().filter(|_| !replication.is_replica()) {
         out.line("sentinel_lease", state);
         if !why.is_empty() {

@@ -9,6 +9,7 @@ use redstart_coordination::repl::ids::{self, Decision, Request};
 use redstart_coordination::repl::master::{
     AfterChild, Child, Config, FullSyncPlan, Job, PeerId, SyncFacts, Target, create_backlog,
 };
+use redstart_coordination::repl::restart::Verdict;
 use redstart_coordination::repl::{Level, LogLine};
 use redstart_store::call::{Call, ClientIndex, CmdError, CmdResult};
 
@@ -18,6 +19,7 @@ use crate::client::clients::Clients;
 use crate::persistence::{ChildPurpose, Persistence};
 use crate::replication::group::roles;
 use crate::replication::master::Master;
+use crate::replication::restart::BEHIND;
 
 const BAD_OFFSET: CmdError = CmdError::Fixed("ERR value is not an integer or out of range");
 
@@ -82,6 +84,11 @@ impl Server {
                 "NOMASTERLINK Can't SYNC: this master has restarted, and a replica may have newer data",
             ));
         }
+        let name = self.clients[client_index].replica_name();
+        match self.check_sync_after_restart(client_index, &name) {
+            Verdict::Admit => {}
+            Verdict::Refuse => return Err(BEHIND),
+        }
         let options = self.clients[client_index].link.get_or_insert_default().options.clone();
         if psync && call.args.opt(3).is_some_and(|word| word.eq_ignore_ascii_case(b"failover")) {
             self.on_psync_failover(call, options.group.as_ref())?;
@@ -98,7 +105,6 @@ impl Server {
         if let Some(refusal) = facts.refusal(&options) {
             return Err(CmdError::Fixed(refusal));
         }
-        let name = self.clients[client_index].replica_name();
         log::info!("Replica {name} asks for synchronization");
         if psync && self.try_partial_resync(call, &name)? {
             return Ok(());

@@ -50,8 +50,9 @@ impl Server {
         let mut settings = link_settings(&self.config);
         settings.fallback_password.take_if(|_| may_send_requirepass != Some(true));
         let hello = self.replication.group_hello(&self.config, &mut self.ks.rng);
+        let claim = self.restart_claim();
         let Some(replica) = &mut self.replication.replica_state else { return };
-        (replica.link.settings, replica.link.group_hello) = (settings, hello);
+        (replica.link.settings, replica.link.group_hello, replica.link.claim) = (settings, hello, claim);
         replica.link.has_keys = self.ks.total_keys() > 0;
         if may_send_requirepass.is_none() {
             log::info!("Waiting for the master at {address} to confirm its address on the protected cluster bus.");

@@ -1,0 +1,84 @@
+use super::Verdict::*;
+use super::*;
+
+const START: Millis = Millis(1_000_000);
+const LIMIT_MS: i64 = 60_000;
+
+fn id(byte: u8) -> RunId {
+    RunId::from_bytes(&[byte; RunId::LEN / 2])
+}
+
+/// The claim of a replica that has followed the id 1 until a second ago.
+fn claim(offset: u64) -> Claim {
+    Claim { id: id(1), offset, age_ms: 1_000, has_data: true, is_watched: true }
+}
+
+fn snapshot(position: Option<(RunId, u64)>, age_ms: i64) -> Loaded {
+    Loaded::Snapshot { position, saved_at: Some(START.plus(-age_ms)) }
+}
+
+/// Passes a request to the check, `ms` after the start of a master with the id 9.
+fn sync(check: &mut RestartCheck, ms: i64, claim: Option<Claim>) -> Verdict {
+    check.tick(START.plus(ms), Some(id(9)), LIMIT_MS);
+    check.on_sync(START.plus(ms), claim, "replica")
+}
+
+#[test]
+fn master_is_behind_only_a_replica_with_newer_data() {
+    let at_500 = snapshot(Some((id(1), 500)), 5_000);
+    let table = [
+        ("empty start", Loaded::Nothing, Some(claim(0)), true),
+        ("both are empty", Loaded::Nothing, Some(Claim { has_data: false, ..claim(700) }), false),
+        ("later writes", at_500, Some(claim(501)), true),
+        ("later flush", at_500, Some(Claim { has_data: false, ..claim(501) }), true),
+        ("complete snapshot", at_500, Some(claim(500)), false),
+        ("lagging replica", at_500, Some(claim(499)), false),
+        ("new, restarted or Redis replica", at_500, None, false),
+        ("replica of this process", Loaded::Nothing, Some(Claim { id: id(9), ..claim(700) }), false),
+        ("saved before the first sync", snapshot(None, 5_000), Some(claim(0)), true),
+        ("saved before the promotion", snapshot(Some((id(2), 900)), 5_000), Some(claim(700)), true),
+        ("cut off since before the save", snapshot(Some((id(2), 5)), 999), Some(claim(700)), false),
+        ("clock set back", Loaded::Snapshot { position: None, saved_at: None }, Some(claim(0)), true),
+    ];
+    for (name, loaded, claim, is_behind) in table {
+        let mut check = RestartCheck::open(loaded, START);
+        assert_eq!(sync(&mut check, 0, claim), if is_behind { Refuse } else { Admit }, "{name}");
+        assert_eq!((check.is_behind(), check.awaits_failover()), (is_behind, is_behind), "{name}");
+    }
+}
+
+#[test]
+fn late_replica_or_chosen_start_leaves_the_master_in_charge() {
+    assert_eq!(sync(&mut RestartCheck::open(Loaded::Nothing, START), LIMIT_MS, Some(claim(1))), Refuse);
+    assert_eq!(sync(&mut RestartCheck::open(Loaded::Nothing, START), LIMIT_MS + 1, Some(claim(1))), Admit);
+    assert_eq!(sync(&mut RestartCheck::default(), 0, Some(claim(1))), Admit);
+}
+
+#[test]
+fn replica_with_an_earlier_id_of_this_process_is_not_ahead() {
+    let mut check = RestartCheck::open(Loaded::Nothing, START);
+    check.tick(START, Some(id(1)), LIMIT_MS);
+    assert_eq!(sync(&mut check, 10, Some(claim(700))), Admit);
+}
+
+#[test]
+fn master_that_is_behind_refuses_every_replica_for_a_limited_time() {
+    let mut check = RestartCheck::open(Loaded::Nothing, START);
+    assert_eq!(sync(&mut check, 0, None), Admit);
+    assert_eq!(sync(&mut check, 100, Some(claim(1))), Refuse);
+    assert_eq!(sync(&mut check, 100 + LIMIT_MS, None), Refuse);
+    assert_eq!(sync(&mut check, 101 + LIMIT_MS, Some(claim(1))), Admit);
+    assert!(check.is_closed());
+}
+
+#[test]
+fn claim_matches_its_wire_format() {
+    let text = format!("followed:{},77,1000,1,0", id(1));
+    let sent = Claim { is_watched: false, ..claim(77) };
+    assert_eq!(sent.to_string(), text);
+    assert_eq!(Claim::parse(text.as_bytes()), Some(sent));
+    assert_eq!(Claim::parse(format!("{text},later").as_bytes()), Some(sent));
+    for bad in ["eof", "followed:", "followed:x,1,1,1,1", &text.replace("1000", "-1"), &text.replace(",77", "")] {
+        assert_eq!(Claim::parse(bad.as_bytes()), None, "{bad}");
+    }
+}

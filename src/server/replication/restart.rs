@@ -1,0 +1,114 @@
+//! The driver of [`RestartCheck`]: refuses clients and replicas while this master is behind one of its replicas.
+//!
+//! Invariants: only this file sets `SlowPathFlags::BEHIND` and `PausePurpose::Restart`. A demotion suspends the check,
+//! and only a sync ends it, so a server that is promoted again without new data is still behind.
+//!
+//! Counterpart in C Redis: none.
+
+use redstart_coordination::repl::restart::{Claim, DATA_REFUSAL, Loaded, RECONNECT_MS, RestartCheck, Verdict};
+use redstart_coordination::sentinel::HELLO_CHANNEL;
+use redstart_store::call::{ClientIndex, CmdError};
+use redstart_store::pubsub::Kind;
+
+use super::master::log_line;
+use crate::Server;
+use crate::exec::checks::SlowPathFlags;
+use crate::exec::pause::{PausePurpose, PauseScope};
+
+impl Server {
+    /// A cluster and an acknowledgement group have their own protocols for a restarted master.
+    fn uses_restart_check(&self) -> bool {
+        self.cluster.is_none() && !self.replication.group.is_on()
+    }
+
+    /// Begins the check, if this server starts as a master after a crash. Call this when the data has been loaded.
+    pub(crate) fn begin_restart_check(&mut self) {
+        let Some(loaded) = self.persistence.loaded_after_crash else { return };
+        if !self.uses_restart_check() || self.replication.is_replica() {
+            return;
+        }
+        let now = self.clock.steady();
+        self.replication.restart = RestartCheck::open(loaded, now);
+        // Such a snapshot shows that the master had replicas. A write would be lost if one of them is ahead.
+        if matches!(loaded, Loaded::Snapshot { position: Some(_), .. }) {
+            self.pause_clients(PausePurpose::Restart, PauseScope::Writes, now.plus(RECONNECT_MS));
+        }
+    }
+
+    /// Returns what this replica tells its master in the next handshake.
+    pub(super) fn restart_claim(&self) -> Option<Claim> {
+        let replica = self.replication.replica_state.as_ref().filter(|_| self.uses_restart_check())?;
+        let (id, age_ms) = replica.link.followed(self.clock.steady())?;
+        Some(Claim {
+            id,
+            offset: self.replication.backlog.data_offset(),
+            age_ms,
+            has_data: self.ks.total_keys() > 0 || !self.functions.libraries().is_empty(),
+            is_watched: self.config.is_eligible_replica() && self.pubsub.subscribers(Kind::Channel, HELLO_CHANNEL) > 0,
+        })
+    }
+
+    /// Decides whether this master may serve a client's SYNC or PSYNC. `name` is the client's address as a replica.
+    pub(super) fn check_sync_after_restart(&mut self, client_index: ClientIndex, name: &str) -> Verdict {
+        self.poll_restart_check();
+        if self.replication.restart.is_closed() || self.replication.is_replica() {
+            return if self.is_behind_replica() { Verdict::Refuse } else { Verdict::Admit };
+        }
+        let claim = self.clients[client_index].link.as_ref().and_then(|link| link.options.claim);
+        let verdict = self.replication.restart.on_sync(self.clock.steady(), claim, name);
+        self.apply_restart_state();
+        verdict
+    }
+
+    /// Applies the time limits of the check. Called in every event loop iteration.
+    #[inline]
+    pub(crate) fn poll_restart_check(&mut self) {
+        if !self.replication.restart.is_closed() {
+            self.tick_restart_check();
+        }
+    }
+
+    #[cold]
+    fn tick_restart_check(&mut self) {
+        if !self.uses_restart_check() && !self.replication.restart.is_behind() {
+            return self.close_restart_check();
+        }
+        let replication = &mut self.replication;
+        let id = Some(replication.ids.id).filter(|_| !replication.is_replica());
+        replication.restart.tick(self.clock.steady(), id, i64::from(self.config.repl_timeout) * 1_000);
+        self.apply_restart_state();
+    }
+
+    pub(super) fn close_restart_check(&mut self) {
+        self.replication.restart.close();
+        self.apply_restart_state();
+    }
+
+    /// Returns true if this server refuses clients, because it has restarted with older data than a replica.
+    pub(crate) fn is_behind_replica(&self) -> bool {
+        self.exec.has_flag(SlowPathFlags::BEHIND)
+    }
+
+    /// Must be called after each input to the check, and after each role change.
+    pub(super) fn apply_restart_state(&mut self) {
+        while let Some(line) = self.replication.restart.take_log_line() {
+            // A demoted server serves its new master's data next, whatever the check has concluded.
+            if self.config.replicaof.is_none() {
+                log_line(line);
+            }
+        }
+        let is_behind = self.replication.restart.is_behind() && self.config.replicaof.is_none();
+        if is_behind == self.is_behind_replica() {
+            return;
+        }
+        self.exec.set_flag(SlowPathFlags::BEHIND, is_behind);
+        self.refresh_hide_expired();
+        if is_behind {
+            self.unpause_clients(PausePurpose::Restart);
+            self.drop_replicas();
+        }
+    }
+}
+
+/// The reply to data commands and to PSYNC while this master is behind.
+pub(crate) const BEHIND: CmdError = CmdError::Fixed(DATA_REFUSAL);
