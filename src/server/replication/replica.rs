@@ -13,6 +13,7 @@ mod connect;
 mod disk;
 mod info;
 mod local_expires;
+mod presync_save;
 mod receive;
 mod socket_reader;
 mod stream;

@@ -237,10 +237,24 @@ fn presync_copy_is_not_kept_if_it_is_disabled_or_no_file_has_keys() {
         assert!(copies(&server).is_empty(), "{config}");
     }
     let server = Server::with_config(SNAPSHOTS);
-    send(server.client(), "SAVE;SET unsaved 1");
+    send(server.client(), "SAVE");
     replace_data(server.port, &master);
-    assert!(copies(&server).is_empty() && server.log().contains("1 keys that were never saved"));
+    assert!(copies(&server).is_empty());
     assert_eq!(server.client().info("presync_copy_size"), "0");
+}
+
+#[test]
+#[ignore = "slow"]
+fn presync_copy_without_an_aof_has_the_keys_that_were_never_saved() {
+    for load in ["disabled", "swapdb"] {
+        let master = new_master();
+        let server = Server::with_config(&format!("{SNAPSHOTS}repl-diskless-load {load}\n"));
+        send(server.client(), &format!("SAVE;{}", set_keys(KEYS)));
+        replace_data(server.port, &master);
+        assert_eq!(server.client().call(&["DBSIZE"]), Reply::Int(0), "{load}");
+        run_logged_commands(&server.log());
+        assert_eq!(server.client().call(&["DBSIZE"]), Reply::Int(KEYS), "{load}");
+    }
 }
 
 #[test]

@@ -27,6 +27,7 @@ use redstart_store::keyspace::Db;
 use redstart_store::rdb::ReadOptions;
 
 use super::base_copy::{self, BaseCopy};
+use super::presync_save::PendingLoad;
 use super::socket_reader::SocketPayloadReader;
 use super::validate::RdbValidator;
 use super::{LinkState, seconds};
@@ -47,6 +48,7 @@ pub(super) struct IncomingRdb {
     len: u64,
     validator: RdbValidator,
     log: ProgressLog,
+    pending_load: Option<PendingLoad>,
 }
 
 impl IncomingRdb {
@@ -127,11 +129,15 @@ impl Persistence {
 impl Replication {
     /// Returns true if the full sync in progress continues this server's replication history, so that the master has
     /// received every write that this server has.
-    fn is_only_behind_master(&self) -> bool {
+    pub(super) fn is_only_behind_master(&self) -> bool {
         self.replica_state.as_ref().is_some_and(|replica| {
             replica.link.transfer_id() == Some(self.ids.id)
                 && replica.link.transfer_offset().is_some_and(|offset| offset >= self.backlog.offset())
         })
+    }
+
+    fn incoming_rdb(&mut self) -> Option<&mut IncomingRdb> {
+        self.replica_state.as_mut()?.receiving.as_mut()
     }
 
     pub(super) fn abort_transfer(&mut self) {
@@ -199,7 +205,8 @@ impl Server {
         let file = ReclaimingFile { file, reclaimable: self.persistence.aof.reclaimable(), is_in_child: false };
         match start_validator(&path) {
             Ok(validator) => {
-                Ok(IncomingRdb { path, file, len: 0, validator, log: ProgressLog::new(self.clock.mono_us() / 1000) })
+                let log = ProgressLog::new(self.clock.mono_us() / 1000);
+                Ok(IncomingRdb { path, file, len: 0, validator, log, pending_load: None })
             }
             Err(error) => {
                 // Remove the temporary file. Errors are ignored, because a leftover would be empty.
@@ -223,12 +230,25 @@ impl Server {
     /// Once the thread that validates the received RDB has a result, loads the RDB or fails the full sync. Called in
     /// every event loop iteration.
     pub(crate) fn poll_rdb_validator(&mut self) {
-        let Some(replica) = &mut self.replication.replica_state else { return };
-        let Some(result) = replica.receiving.as_ref().and_then(|receiving| receiving.validator.poll_result()) else {
-            return;
+        let Some(receiving) = self.replication.incoming_rdb() else { return };
+        let pending = match receiving.pending_load.take() {
+            Some(pending) => Ok(pending),
+            None => {
+                let Some(result) = receiving.validator.poll_result() else { return };
+                result.map(|validated| self.begin_presync_save(validated))
+            }
         };
-        match result {
-            Ok(validated) => self.load_received_file(&validated),
+        match pending {
+            Ok(pending) if self.must_wait_for_save(&pending) => {
+                if let Some(receiving) = self.replication.incoming_rdb() {
+                    receiving.pending_load = Some(pending);
+                }
+                return;
+            }
+            Ok(pending) => {
+                let validated = self.end_presync_save(pending);
+                self.load_received_file(&validated);
+            }
             Err(why) => self.replication.reject_received_rdb(&self.clock, why),
         }
         self.run_master_link_actions();
@@ -297,8 +317,8 @@ impl Server {
 
     fn discard_repl_history(&mut self) {
         self.wait_for_aof_update();
-        let keys = self.ks.total_keys() as u64;
-        if keys > 0 && (self.persistence.aof.differs_from_stream || !self.replication.is_only_behind_master()) {
+        if self.sync_may_lose_keys() {
+            let keys = self.ks.total_keys() as u64;
             let data = ReplacedData { time: self.clock.now().secs(), keys, memory: self.memory_report().dataset };
             self.persistence.aof.keep_presync_copy(&self.bio, &self.config, &self.identity.config_file, data, &self.ks);
         }
@@ -410,6 +430,7 @@ impl Server {
 
     /// Replaces the old dataset with the one loaded into temporary databases.
     fn swap_in(&mut self, arrived: LoadedDataset) {
+        self.save_before_sync();
         self.discard_repl_history();
         self.persistence.on_snapshot_outdated(&self.bio, &self.config);
         log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
