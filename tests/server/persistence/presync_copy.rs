@@ -22,15 +22,15 @@ int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags
 "#;
 
 /// Starts a master without data and without persistence.
-fn master_on(port: u16) -> Server {
+fn master_on(dir: TempDir, port: u16) -> Server {
     let mut command = Command::new(binary());
     command.args(["--save", "", "--repl-diskless-sync-delay", "0", "--rdbcompression", "no"]);
     command.args(["--repl-backlog-size", "16384"]);
-    Server::on_port(TempDir::new(), &mut command, port).unwrap_or_else(|(_, exit)| panic!("{}", exit.output))
+    Server::on_port(dir, &mut command, port).unwrap_or_else(|(_, exit)| panic!("{}", exit.output))
 }
 
 pub fn new_master() -> Server {
-    master_on(free_port())
+    master_on(TempDir::new(), free_port())
 }
 
 fn set_keys(count: i64) -> String {
@@ -88,7 +88,7 @@ fn assert_has_all_keys(master: &Server) {
 }
 
 /// Lets `replica` copy a master that then comes back empty. Returns the empty master.
-fn lose_all_keys(replica: &Server, master: Server) -> Server {
+fn lose_all_keys(replica: &Server, mut master: Server) -> Server {
     let port = master.port;
     send(replica.client(), &format!("REPLICAOF 127.0.0.1 {port}"));
     wait_for_sync(&mut replica.client(), &master);
@@ -100,8 +100,9 @@ fn lose_all_keys(replica: &Server, master: Server) -> Server {
         send(replica.client(), "SAVE");
     }
     assert!(copies(replica).is_empty(), "an empty node keeps nothing");
-    drop(master);
-    let master = master_on(port);
+    // After a crash, the replica's data would prevail.
+    assert_eq!(master.stop(), Some(0));
+    let master = master_on(master.into_dir(), port);
     wait_for_sync(&mut replica.client(), &master);
     assert_eq!(replica.client().call(&["DBSIZE"]), Reply::Int(0));
     master

@@ -125,9 +125,7 @@ impl Cause {
             Cause::NoMasterLink => {
                 format!("{at} is itself a replica and not in sync with its own master, or is failing over")
             }
-            Cause::MasterBehind => {
-                format!("this replica keeps its data, because {at} has restarted with older data than a replica")
-            }
+            Cause::MasterBehind => format!("{at} has restarted with older data than a replica, and refuses to sync"),
             Cause::Rejected(reply) => format!("{at} rejected the replication request: {reply}"),
             Cause::BadSnapshot(what) => format!("the RDB sent by {at} cannot be loaded: {what}"),
             Cause::InvalidStream(what) => format!("the replication stream from {at} is invalid: {what}"),

@@ -1,0 +1,135 @@
+//! A master that restarts with older data than its replica: when sentinels replace it, and when it stays in charge.
+
+use nix::sys::signal::Signal;
+
+use crate::fixtures::nodes::{Node, copy_of};
+use crate::harness::prerequisites::redis7_binary;
+use crate::harness::{Client, Reply, TEST_TIMEOUT, TempDir, binary, free_port, status, wait_until};
+use crate::sentinel::basics::{info_has_line, master_port, sentinel};
+
+const SNAPSHOTS: &str = "--cluster-enabled no --appendonly no --save 3600 1";
+
+/// Starts a master whose snapshot has the key `old`, and a replica that also has the key `new`.
+pub fn pair(options: &str) -> (Node, Node) {
+    let mut master = Node::new(binary()).with(SNAPSHOTS).with(options);
+    master.start();
+    let replica = add_replica(&master, options);
+    ["SET old 1", "SAVE", "SET new 1"].into_iter().for_each(|it| master.ok(it));
+    wait_for_sync(&master, &replica);
+    (master, replica)
+}
+
+pub fn add_replica(master: &Node, options: &str) -> Node {
+    let mut replica = Node::new(binary()).with(SNAPSHOTS).with(options);
+    replica.add_options(&format!("--replicaof 127.0.0.1 {}", master.port));
+    replica.start();
+    wait_for_sync(master, &replica);
+    replica
+}
+
+#[track_caller]
+pub fn wait_for_sync(master: &Node, replica: &Node) {
+    let position = |node: &Node| ["master_replid", "master_repl_offset"].map(|field| node.client().info(field));
+    wait_until("the replica to have the master's position", || {
+        replica.client().info("master_link_status") == "up" && position(master) == position(replica)
+    });
+}
+
+pub fn has_new_key(node: &Node) -> bool {
+    node.run("EXISTS new") == Reply::Int(1)
+}
+
+/// Makes the replica count as monitored by a sentinel, as long as the returned client exists.
+pub fn watch(replica: &Node) -> Client {
+    let mut client = replica.client();
+    client.call(&["SUBSCRIBE", "__sentinel__:hello"]);
+    client
+}
+
+pub fn wait_until_behind(master: &Node) {
+    wait_until("the master to be behind", || info_has_line(master.port, "master_behind_replica:1") == Some(true));
+}
+
+#[test]
+#[ignore = "slow"]
+fn sentinel_replaces_and_demotes_a_master_that_restarts_behind_its_replica() {
+    for program in [binary()].into_iter().chain(redis7_binary("redis-server")) {
+        let (mut master, replica) = pair("");
+        let lines =
+            format!("sentinel monitor main 127.0.0.1 {} 1\nsentinel down-after-milliseconds main 2000\n", master.port);
+        let sentinel = sentinel(&program, TempDir::new(), &lines, free_port());
+        wait_until("the sentinel to watch the replica", || {
+            replica.run("PUBSUB NUMSUB __sentinel__:hello").list()[1] == Reply::Int(1)
+        });
+        master.kill();
+        master.start();
+        wait_until("the failover", || master_port(&sentinel) == replica.port);
+        wait_until("the demotion", || info_has_line(master.port, "role:slave") == Some(true));
+        for port in [master.port, replica.port] {
+            // A sentinel disconnects the clients of a server that it reconfigures.
+            wait_until("the newer data", || {
+                let client = Client::try_connect(port, TEST_TIMEOUT);
+                client.and_then(|mut it| it.try_call(&[&["EXISTS", "new"]])) == Some(Reply::Int(1))
+            });
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn master_that_is_behind_serves_nothing_until_an_administrator_puts_it_in_charge() {
+    let (mut master, replica) = pair("");
+    let _sentinel = watch(&replica);
+    master.kill();
+    master.start();
+    wait_until_behind(&master);
+    // Neither a clean restart nor a demotion without a sync makes the old data prevail.
+    master.restart();
+    wait_until_behind(&master);
+    master.ok(&format!("REPLICAOF 127.0.0.1 {}", master.port));
+    master.ok("REPLICAOF NO ONE");
+    for (command, code) in [("PING", "BEHIND"), ("GET old", "LOADING"), ("SET a 1", "LOADING"), ("SAVE", "LOADING")] {
+        assert!(matches!(master.run(command), Reply::Error(text) if text.starts_with(code)), "{command}");
+    }
+    assert!(has_new_key(&replica));
+
+    master.ok("REPLICAOF NO ONE");
+    assert_eq!(master.run("PING"), status("PONG"));
+    wait_for_sync(&master, &replica);
+    assert!(!has_new_key(&replica));
+    crate::persistence::presync_copy::run_logged_commands(&replica.log());
+    assert!(has_new_key(&master));
+}
+
+#[test]
+#[ignore = "slow"]
+fn master_stays_in_charge_if_an_operator_has_chosen_its_data_or_the_replica_is_late() {
+    for case in ["clean stop", "restored snapshot", "restarted replica", "late replica"] {
+        let (mut master, mut replica) = pair("");
+        if case == "clean stop" {
+            master.client().send(&["SHUTDOWN", "NOSAVE"]);
+            master.wait_for_exit();
+        }
+        if master.is_up() {
+            master.kill();
+        }
+        match case {
+            "restored snapshot" => master.restore(&copy_of(master.dir())),
+            "restarted replica" => replica.restart(),
+            "late replica" => {
+                replica.signal(Signal::SIGSTOP);
+                master.add_options("--repl-timeout 1");
+            }
+            _ => {}
+        }
+        master.start();
+        if case == "late replica" {
+            master.client().wait_server_ms(1_200);
+            master.ok("CONFIG SET repl-timeout 60");
+            replica.signal(Signal::SIGCONT);
+        }
+        wait_for_sync(&master, &replica);
+        assert!(!has_new_key(&master) && !has_new_key(&replica), "{case}");
+        assert_ne!(replica.client().info("presync_copy_size"), "0", "{case}");
+    }
+}
