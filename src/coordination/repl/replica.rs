@@ -134,6 +134,8 @@ pub enum Action {
     FailoverRejected,
     /// The master does not use `min-replicas-to-ack`, so this replica must leave its group before it connects again.
     LeaveGroup,
+    /// The master has restarted with older data. Take the connection from this link, and send a full sync over it.
+    SendCopy,
     Log(LogLine),
 }
 
@@ -358,6 +360,13 @@ impl MasterLink {
         };
         link.connect(now, "Connecting to MASTER", "");
         link
+    }
+
+    /// Creates a link on an established connection, over which a replica is about to send its data to this restarted
+    /// master.
+    pub fn for_copy_back(address: Address, settings: Settings, now: Millis) -> MasterLink {
+        let link = MasterLink::new(address, settings, None, now);
+        MasterLink { state: State::Handshake(Step::Psync), actions: VecDeque::new(), ..link }
     }
 
     pub fn take_action(&mut self) -> Option<Action> {

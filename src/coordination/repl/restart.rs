@@ -2,10 +2,11 @@
 //!
 //! A replica that has lost its link describes its data in the next handshake, as a [`Claim`]. If that data is newer than
 //! what the master has loaded, the master is *behind*, and serves nothing. Sentinels then consider it down and replace it.
+//! Without sentinels, or if they do not act, the master copies the data back from the best replica.
 //!
 //! ```text
-//! Open ──a replica is ahead──> Behind
-//!   └────────────────────────────┴──> Closed    a time limit, a sync from another master, or REPLICAOF NO ONE
+//! Open ──a replica is ahead──> Behind <──> copying back
+//!   └────────────────────────────┴─────────────┴──> Closed    a time limit, a completed sync, or REPLICAOF NO ONE
 //! ```
 //!
 //! Invariants: every state has a time limit. A start that an operator has evidently chosen is `Closed` at once.
@@ -28,6 +29,11 @@ pub const DATA_REFUSAL: &str = "LOADING This master has restarted with older dat
 pub const PING_REFUSAL: &str = "BEHIND This master has restarted with older data than one of its replicas";
 /// A replica tries to connect at least this often.
 pub const RECONNECT_MS: i64 = 1_000;
+/// The reply to PSYNC after which the replica sends a full sync to the master, over the same connection.
+pub const COPY_BACK_LINE: &[u8] = b"+COPYBACK\r\n";
+/// A replica that has not repeated its claim for this long no longer keeps the master from using another one.
+const SILENCE_MS: i64 = 3 * RECONNECT_MS;
+const MAX_FAILED_COPIES: u32 = 3;
 
 /// Returns true for the replies to PING of a master that is behind. Its replicas must still present their claims.
 pub(super) fn is_ping_refusal(line: &[u8]) -> bool {
@@ -63,6 +69,8 @@ impl Loaded {
 pub enum Verdict {
     Admit,
     Refuse,
+    /// Copy the data of this replica. Then call `close` or `on_copy_failed`.
+    CopyBack,
 }
 
 #[derive(Debug, Default)]
@@ -81,6 +89,28 @@ struct Behind {
     since: Millis,
     /// True if sentinels can promote a replica that is ahead.
     is_watched: bool,
+    /// The claim with the newest data, and when it was last made.
+    best: (Claim, Millis),
+    best_name: String,
+    is_copying: bool,
+    failed_copies: u32,
+}
+
+impl Behind {
+    /// Records the claim of a replica that is ahead. Returns true if the master should copy from that replica now.
+    fn on_claim(&mut self, now: Millis, claim: Claim, name: &str) -> bool {
+        let (best, heard_at) = self.best;
+        let is_best = match claim.id == best.id {
+            true => claim.offset >= best.offset,
+            false => now.plus(-claim.age_ms) > heard_at.plus(-best.age_ms),
+        };
+        if !is_best && now.since(heard_at) <= SILENCE_MS {
+            return false;
+        }
+        (self.best, self.best_name) = ((claim, now), name.to_owned());
+        // Every running replica gets the time to make its claim.
+        !self.is_watched && !self.is_copying && now.since(self.since) >= RECONNECT_MS
+    }
 }
 
 #[derive(Debug, Default)]
@@ -124,13 +154,27 @@ impl RestartCheck {
     /// Applies the time limits. `id` is the server's replication id as a master, and `limit_ms` is `repl-timeout`.
     pub fn tick(&mut self, now: Millis, id: Option<RunId>, limit_ms: i64) {
         self.own_ids.extend(id.filter(|id| !self.own_ids.contains(id)));
-        match &self.state {
+        match &mut self.state {
             // By now, the writes since the start may be worth more than those that a replica has kept.
             State::Open { since } if now.since(*since) > limit_ms => self.close(),
-            State::Behind(behind) if now.since(behind.since) > limit_ms => {
-                self.give_up("no sentinel has replaced it within repl-timeout");
+            State::Behind(behind) if behind.is_watched && now.since(behind.since) > limit_ms => {
+                behind.is_watched = false;
+                self.log.push_back(LogLine::warning("No sentinel has replaced this master within repl-timeout."));
+            }
+            // The link that carries a copy has its own timeout.
+            State::Behind(behind) if !behind.is_copying && now.since(behind.best.1) > limit_ms.max(SILENCE_MS) => {
+                self.give_up("no replica with newer data has connected within repl-timeout");
             }
             _ => {}
+        }
+    }
+
+    pub fn on_copy_failed(&mut self, now: Millis) {
+        let State::Behind(behind) = &mut self.state else { return };
+        (behind.is_copying, behind.best.1) = (false, now);
+        behind.failed_copies += 1;
+        if behind.failed_copies >= MAX_FAILED_COPIES {
+            self.give_up("it has repeatedly failed to copy the newer data");
         }
     }
 
@@ -148,16 +192,42 @@ impl RestartCheck {
             !self.own_ids.contains(&claim.id) && self.loaded.is_some_and(|loaded| loaded.is_older_than(claim, now))
         };
         match (&mut self.state, claim.filter(is_ahead)) {
-            (State::Open { .. }, Some(claim)) if claim.is_watched => {
+            (State::Open { .. }, Some(claim)) => {
+                let until = if claim.is_watched { "its sentinels replace it" } else { "it has copied the newer data" };
                 self.log.push_back(LogLine::warning(format!(
                     "This master has restarted after a crash with older data than its replica {name}. It serves \
-                     nothing, so that its sentinels replace it. To discard the newer data instead, run REPLICAOF NO ONE \
+                     nothing until {until}. To discard the newer data instead, run REPLICAOF NO ONE \
                      on this master."
                 )));
-                self.state = State::Behind(Behind { since: now, is_watched: claim.is_watched });
+                let (is_watched, best) = (claim.is_watched, (claim, now));
+                self.state = State::Behind(Behind {
+                    since: now,
+                    is_watched,
+                    best,
+                    best_name: name.to_owned(),
+                    is_copying: false,
+                    failed_copies: 0,
+                });
                 Verdict::Refuse
             }
-            (State::Behind(_), _) => Verdict::Refuse,
+            (State::Behind(behind), Some(claim)) => {
+                behind.is_watched |= claim.is_watched && now.since(behind.since) < RECONNECT_MS;
+                if !behind.on_claim(now, claim, name) {
+                    return Verdict::Refuse;
+                }
+                behind.is_copying = true;
+                self.log.push_back(LogLine::warning(format!("Copying the newer data back from the replica {name}.")));
+                Verdict::CopyBack
+            }
+            (State::Behind(behind), None) => {
+                // By then, any other replica that is ahead would have taken the place of the best one.
+                let is_last = now.since(behind.best.1) > SILENCE_MS + RECONNECT_MS;
+                if behind.is_copying || behind.best_name != name || !is_last {
+                    return Verdict::Refuse;
+                }
+                self.give_up("the replica with the newer data has restarted");
+                Verdict::Admit
+            }
             (State::Closed | State::Open { .. }, _) => Verdict::Admit,
         }
     }

@@ -38,6 +38,7 @@ pub struct Replication {
     pub replicas: Replicas,
     pub failover: Failover,
     pub restart: RestartCheck,
+    copy_back: Option<replica::CopyBack>,
     /// The state of the write lease that sentinels grant to this master. It determines whether the master may accept
     /// writes.
     pub lease: LeaseState,
@@ -72,6 +73,7 @@ impl Replication {
             replicas: Replicas::new(now),
             failover: Failover::default(),
             restart: RestartCheck::default(),
+            copy_back: None,
             lease: LeaseState::default(),
             group: group::AckGroup::default(),
             master: master::Master::default(),
@@ -104,6 +106,11 @@ impl Replication {
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.replica
+    }
+
+    /// Returns true while this master copies newer data from a replica. It then counts as a replica, without `replicaof`.
+    pub(crate) fn is_copying_back(&self) -> bool {
+        self.copy_back.is_some() && self.replica
     }
 
     /// Records that this server, if it is a replica, has made a change that its master has not sent.

@@ -10,6 +10,7 @@
 
 mod base_copy;
 mod connect;
+mod copy_back;
 mod disk;
 mod info;
 mod local_expires;
@@ -38,6 +39,7 @@ use crate::replication::Replication;
 use crate::replication::group::roles;
 use crate::runtime::links::{LinkId, Released};
 use crate::startup::notify_supervisor;
+pub(super) use copy_back::CopyBack;
 use disk::FsyncTracker;
 pub use local_expires::LocalExpires;
 use receive::IncomingRdb;
@@ -151,6 +153,7 @@ impl Server {
     /// Makes this server a replica of `master` (REPLICAOF host port). Returns false if it already replicates from
     /// `master`.
     pub fn follow_master(&mut self, master: MasterAddr) -> bool {
+        self.end_copy_back();
         if self.replication.follows(&master) {
             // The address is unchanged, but in a cluster it may now belong to a different node, so update the node id.
             self.update_master_node();
@@ -186,9 +189,13 @@ impl Server {
 
     fn begin_following(&mut self, address: Address, resume: Option<Resume>) {
         let link = MasterLink::new(address, link_settings(&self.config), resume, self.clock.steady());
+        self.begin_with_link(link, LinkState::None);
+    }
+
+    fn begin_with_link(&mut self, link: MasterLink, link_state: LinkState) {
         self.replication.replica_state = Some(Box::new(ReplicaState {
             link,
-            link_state: LinkState::None,
+            link_state,
             last_reached: None,
             head: Vec::new(),
             receiving: None,
@@ -206,14 +213,21 @@ impl Server {
     pub fn stop_following(&mut self) -> bool {
         self.exec.cancel_deferred_role_change();
         self.config.replicaof = None;
-        let now = self.clock.steady();
+        self.end_copy_back();
         self.replication.fix_group_position();
-        let Some(replica) = &mut self.replication.replica_state else {
+        let was_master = self.replication.replica_state.is_none();
+        if was_master {
             self.close_restart_check();
-            self.update_lease_on_promotion(true);
-            return false;
-        };
-        replica.link.stop(now);
+        }
+        self.become_master();
+        self.update_lease_on_promotion(was_master);
+        !was_master
+    }
+
+    /// Ends the link to the master, if there is one, and continues its stream under a new replication id.
+    fn become_master(&mut self) {
+        let Some(replica) = &mut self.replication.replica_state else { return };
+        replica.link.stop(self.clock.steady());
         self.run_master_link_actions();
         self.replication.replica_state = None;
         let mut bytes = [0; RunId::LEN / 2];
@@ -229,8 +243,6 @@ impl Server {
         if self.config.appendonly {
             self.resume_aof();
         }
-        self.update_lease_on_promotion(false);
-        true
     }
 
     /// Updates all state that depends on the replication role.
@@ -375,6 +387,7 @@ impl Server {
     fn run_master_link_action(&mut self, action: Action) {
         match action {
             Action::Log(line) => write_log(&line),
+            Action::Connect(_) if self.replication.copy_back.is_some() => {}
             Action::Connect(address) => self.connect_to_master(&address),
             Action::Send(bytes) => self.send_to_master(&bytes),
             Action::Close => self.close_master_connection(),
@@ -388,6 +401,7 @@ impl Server {
             Action::Offline => self.replication.forget_unapplied(),
             Action::FailoverAccepted => self.on_failover_psync_reply(true),
             Action::FailoverRejected => self.on_failover_psync_reply(false),
+            Action::SendCopy => self.send_copy(),
             Action::LeaveGroup => self.replication.group.leave(&self.config),
         }
     }
@@ -421,7 +435,10 @@ impl Server {
             }
         }
         let (StreamStart::Continued { db, .. } | StreamStart::Loaded { db, .. }) = start;
-        self.close_restart_check();
+        match &mut self.replication.copy_back {
+            Some(progress) => *progress = CopyBack::Loaded,
+            None => self.close_restart_check(),
+        }
         self.begin_stream(db);
         self.record_applied_offset();
         self.update_cluster_data_state();

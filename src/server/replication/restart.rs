@@ -11,6 +11,7 @@ use redstart_store::call::{ClientIndex, CmdError};
 use redstart_store::pubsub::Kind;
 
 use super::master::log_line;
+use super::replica::CopyBack;
 use crate::Server;
 use crate::exec::checks::SlowPathFlags;
 use crate::exec::pause::{PausePurpose, PauseScope};
@@ -50,19 +51,27 @@ impl Server {
 
     /// Decides whether this master may serve a client's SYNC or PSYNC. `name` is the client's address as a replica.
     pub(super) fn check_sync_after_restart(&mut self, client_index: ClientIndex, name: &str) -> Verdict {
-        self.poll_restart_check();
+        if !self.replication.restart.is_closed() {
+            self.tick_restart_check();
+        }
         if self.replication.restart.is_closed() || self.replication.is_replica() {
             return if self.is_behind_replica() { Verdict::Refuse } else { Verdict::Admit };
         }
         let claim = self.clients[client_index].link.as_ref().and_then(|link| link.options.claim);
         let verdict = self.replication.restart.on_sync(self.clock.steady(), claim, name);
+        if verdict == Verdict::CopyBack {
+            self.replication.copy_back = Some(CopyBack::Chosen(self.clients[client_index].reference(client_index)));
+        }
         self.apply_restart_state();
         verdict
     }
 
-    /// Applies the time limits of the check. Called in every event loop iteration.
+    /// Applies the time limits of the check, and advances a copy-back. Called in every event loop iteration.
     #[inline]
     pub(crate) fn poll_restart_check(&mut self) {
+        if self.replication.copy_back.is_some() {
+            self.continue_copy_back();
+        }
         if !self.replication.restart.is_closed() {
             self.tick_restart_check();
         }

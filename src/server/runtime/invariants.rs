@@ -38,6 +38,7 @@ impl Server {
         assert_eq!(self.replication.is_replica(), has_master, "the role differs from the link to the master");
         // A sentinel ignores `replicaof`. In a transaction, REPLICAOF sets the directive and defers the role change.
         if self.sentinel.is_none() && !self.exec.has_flag(SlowPathFlags::DEFERRED) {
+            let has_master = has_master && !self.replication.is_copying_back();
             assert_eq!(self.config.replicaof.is_some(), has_master, "the role differs from `replicaof`");
         }
     }

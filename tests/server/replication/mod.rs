@@ -3,6 +3,7 @@
 mod aof_restart;
 mod atomic_migration;
 mod chaos;
+mod copy_back;
 mod crashed_master;
 mod link;
 mod master;

@@ -76,6 +76,11 @@ pub enum Replconf {
 }
 
 impl Options {
+    /// Returns the capabilities that every Redstart server has.
+    pub fn of_redstart() -> Options {
+        Options { eof: true, psync2: true, ..Options::default() }
+    }
+
     /// Applies the arguments after `REPLCONF`. The error message has no `ERR ` prefix.
     pub fn apply(&mut self, args: &[&[u8]]) -> Result<Replconf, String> {
         let pairs = args.chunks_exact(2);

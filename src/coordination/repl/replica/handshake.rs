@@ -274,6 +274,10 @@ impl MasterLink {
             self.on_full_resync(rest);
         } else if let Some(rest) = line.strip_prefix(b"+CONTINUE") {
             self.on_continue(now, rest);
+        } else if self.claim.is_some() && line == restart::COPY_BACK_LINE.trim_ascii_end() {
+            self.actions.push_back(Action::SendCopy);
+            self.disconnect(now, false);
+            self.fail(now, Cause::MasterBehind, Retry::Delayed);
         } else if [b"-NOMASTERLINK".as_slice(), b"-LOADING", b"-BUSY "].iter().any(|start| line.starts_with(start)) {
             self.notice(format!(
                 "Master is currently unable to PSYNC, so this replica will try again: {}",

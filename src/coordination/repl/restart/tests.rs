@@ -20,7 +20,15 @@ fn snapshot(position: Option<(RunId, u64)>, age_ms: i64) -> Loaded {
 /// Passes a request to the check, `ms` after the start of a master with the id 9.
 fn sync(check: &mut RestartCheck, ms: i64, claim: Option<Claim>) -> Verdict {
     check.tick(START.plus(ms), Some(id(9)), LIMIT_MS);
-    check.on_sync(START.plus(ms), claim, "replica")
+    check.on_sync(START.plus(ms), claim, if claim.is_some() { "replica" } else { "new replica" })
+}
+
+#[test]
+fn master_stops_waiting_for_a_replica_that_has_restarted() {
+    let mut check = RestartCheck::open(Loaded::Nothing, START);
+    assert_eq!(sync(&mut check, 0, Some(claim(1))), Refuse);
+    assert_eq!(check.on_sync(START.plus(4_000), None, "replica"), Refuse);
+    assert_eq!(check.on_sync(START.plus(4_001), None, "replica"), Admit);
 }
 
 #[test]
@@ -67,8 +75,51 @@ fn master_that_is_behind_refuses_every_replica_for_a_limited_time() {
     assert_eq!(sync(&mut check, 0, None), Admit);
     assert_eq!(sync(&mut check, 100, Some(claim(1))), Refuse);
     assert_eq!(sync(&mut check, 100 + LIMIT_MS, None), Refuse);
-    assert_eq!(sync(&mut check, 101 + LIMIT_MS, Some(claim(1))), Admit);
+    assert_eq!(sync(&mut check, 101 + LIMIT_MS, None), Refuse);
+    assert_eq!(sync(&mut check, 102 + LIMIT_MS, Some(claim(1))), Admit);
     assert!(check.is_closed());
+}
+
+#[test]
+fn master_copies_from_the_best_running_replica_unless_sentinels_may_still_act() {
+    let alone = |offset| Claim { is_watched: false, ..claim(offset) };
+    let outdated = Claim { id: id(2), age_ms: 500_000, ..alone(9_000) };
+    let table: [(&str, &[(i64, Claim, Verdict)]); 6] = [
+        ("one replica", &[(0, alone(5), Refuse), (999, alone(5), Refuse), (1_000, alone(5), CopyBack)]),
+        (
+            "higher offset",
+            &[(0, alone(5), Refuse), (9, alone(6), Refuse), (1_000, alone(5), Refuse), (1_009, alone(6), CopyBack)],
+        ),
+        (
+            "other id",
+            &[(0, outdated, Refuse), (9, alone(5), Refuse), (1_000, outdated, Refuse), (1_009, alone(5), CopyBack)],
+        ),
+        ("best replica fails", &[(0, alone(6), Refuse), (3_000, alone(5), Refuse), (3_001, alone(5), CopyBack)]),
+        ("one of two is watched", &[(0, alone(5), Refuse), (9, claim(5), Refuse), (2_000, alone(5), Refuse)]),
+        ("idle sentinels", &[(0, claim(5), Refuse), (LIMIT_MS, claim(5), Refuse), (LIMIT_MS + 1, claim(5), CopyBack)]),
+    ];
+    for (name, requests) in table {
+        let mut check = RestartCheck::open(Loaded::Nothing, START);
+        for (ms, claim, verdict) in requests {
+            assert_eq!(sync(&mut check, *ms, Some(*claim)), *verdict, "{name}, after {ms} ms");
+        }
+    }
+}
+
+#[test]
+fn slow_copy_continues_and_three_failed_ones_end_the_wait() {
+    let alone = Some(Claim { is_watched: false, ..claim(5) });
+    let mut check = RestartCheck::open(Loaded::Nothing, START);
+    assert_eq!(sync(&mut check, 0, alone), Refuse);
+    let mut ms = 1_000;
+    for _ in 0..3 {
+        assert_eq!(sync(&mut check, ms, alone), CopyBack);
+        assert_eq!(sync(&mut check, ms + 1, alone), Refuse, "one copy at a time");
+        ms += 10 * LIMIT_MS;
+        assert_eq!(sync(&mut check, ms, None), Refuse);
+        check.on_copy_failed(START.plus(ms));
+    }
+    assert_eq!(sync(&mut check, ms, alone), Admit);
 }
 
 #[test]

@@ -441,6 +441,7 @@ impl World {
                     self.begin_load(at, delay);
                 }
                 Action::Online(start) => self.online(at, start),
+                Action::SendCopy => unreachable!("no replica makes a claim"),
                 Action::Offline => self.nodes[at].input.clear(),
                 Action::FailoverAccepted | Action::FailoverRejected | Action::LeaveGroup => {
                     let accepted = action == Action::FailoverAccepted;

@@ -7,7 +7,7 @@ use redstart_base::num;
 use redstart_base::resp::ReplyBuf;
 use redstart_coordination::repl::ids::{self, Decision, Request};
 use redstart_coordination::repl::master::{
-    AfterChild, Child, Config, FullSyncPlan, Job, PeerId, SyncFacts, Target, create_backlog,
+    AfterChild, Child, Config, FullSyncPlan, Job, Options, PeerId, SyncFacts, Target, create_backlog,
 };
 use redstart_coordination::repl::restart::Verdict;
 use redstart_coordination::repl::{Level, LogLine};
@@ -88,6 +88,7 @@ impl Server {
         match self.check_sync_after_restart(client_index, &name) {
             Verdict::Admit => {}
             Verdict::Refuse => return Err(BEHIND),
+            Verdict::CopyBack => return Ok(()),
         }
         let options = self.clients[client_index].link.get_or_insert_default().options.clone();
         if psync && call.args.opt(3).is_some_and(|word| word.eq_ignore_ascii_case(b"failover")) {
@@ -119,6 +120,17 @@ impl Server {
         self.ensure_backlog();
         self.schedule_full_sync(id, call.reply);
         Ok(())
+    }
+
+    /// Sends a full sync to a Redstart server that has not sent PSYNC: the restarted master of this replica.
+    pub(in crate::replication) fn begin_unrequested_full_sync(&mut self, client_index: ClientIndex) {
+        let client = &mut self.clients[client_index];
+        client.link.get_or_insert_default().options = Options::of_redstart();
+        let (id, name) = (client.id.0, client.replica_name());
+        self.stats.sync_full += 1;
+        self.register_replica_client(client_index);
+        self.replication.replicas.add_waiting(id, name, Options::of_redstart(), false, self.clock.steady());
+        self.start_due_sync();
     }
 
     fn register_replica_client(&mut self, client_index: ClientIndex) {
@@ -168,9 +180,11 @@ impl Server {
     }
 
     fn sync_config(&self) -> Config {
+        // A replica without a link serves only its restarted master, so it need not wait for further replicas.
+        let is_link_down = self.replication.replica_state.as_ref().is_some_and(|replica| !replica.link.is_online());
         Config {
             diskless: self.config.repl_diskless_sync,
-            delay_secs: i64::from(self.config.repl_diskless_sync_delay),
+            delay_secs: if is_link_down { 0 } else { i64::from(self.config.repl_diskless_sync_delay) },
             max_replicas: self.config.repl_diskless_sync_max_replicas as usize,
             has_field_ttls: self.ks.has_expiring_hashes(),
         }
