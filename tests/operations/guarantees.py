@@ -18,7 +18,8 @@ class Row(Enum):
     BACKUP_RESTORED = "You restore a backup or an earlier point in time"
 
     MANUAL_PROMOTION = "The master is down, and you promote a replica with"
-    MASTER_RESTARTS_BEHIND = "Outside a cluster, the master restarts empty or from old files"
+    NO_REPLICA_RETURNS = "Outside a cluster, the master restarts empty or from old files, and no running replica"
+    WRITES_BEFORE_REPLICA_RETURNS = "A crashed master accepts writes before a replica with newer data"
     TWO_MASTERS = "The old master still accepts writes after a promotion"
 
     SENTINEL_MASTER_FAILS = "The master fails"

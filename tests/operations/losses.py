@@ -1,7 +1,8 @@
 """Decides whether a row of guarantees.md allows the loss of a write under random faults.
 
-A write is lost when a master that lacks it goes on to serve. That is allowed in two cases only: the server was promoted
-before it could receive the write, or it has restarted and its disk had not received the write.
+A write is lost when a master that lacks it goes on to serve. That is allowed in three cases only: the server was promoted
+before it could receive the write, it has restarted and its disk had not received the write, or it had accepted the write on
+top of outdated data.
 """
 
 import math
@@ -38,6 +39,8 @@ REPAIR_SECONDS = 5.0
 # A restarted cluster master waits 2 s for its replicas, and 3 s for their election.
 COMPARISON_SECONDS = 5.0
 TOLERATED_FSYNC_SECONDS = 0.3
+# Outside a cluster, a crashed master yields to a replica that reconnects within `repl-timeout`.
+REPL_TIMEOUT_SECONDS = 60.0
 # Sentinels complete a failover although its cause has ended. Their election may take this long.
 SENTINEL_FAILOVER_SECONDS = 10.0
 # A sentinel sends INFO every 10 s, and demotes a second master 8 s after it has noticed it.
@@ -158,7 +161,24 @@ class Loss:
             if times:
                 last_seen_as_master.setdefault(node, times[-1])
         rows = (self._why_master_lacks(node, time) for node, time in last_seen_as_master.items())
-        return next((row for row in rows if row), None)
+        row = next((row for row in rows if row), None)
+        return row or (Row.WRITES_BEFORE_REPLICA_RETURNS if self._was_written_on_outdated_data() else None)
+
+    def _compares_with_replicas(self, ending: Exit) -> bool:
+        """Returns true if a master that starts after this exit yields to a replica with newer data."""
+        has_crashed_without_aof = self._promise.durability == "snapshots" and ending.kind in (Kind.KILL, Kind.POWER_CUT)
+        return self._promise.is_cluster or has_crashed_without_aof
+
+    def _was_written_on_outdated_data(self) -> bool:
+        """Returns true if the server had just restarted after a crash, and all its writes until this one have given way
+        to those from before the crash."""
+        endings = self._history.exits_of(self._server, 0, self._time) if self._server else []
+        if self._promise.is_cluster or not endings or not self._compares_with_replicas(endings[-1]):
+            return False
+        crash, shard = endings[-1], self._shard
+        since_start = (mark for mark in shard.marks if mark.server is self._server and crash.time < mark.sent <= self._time)
+        is_early = self._time < self._return_after(crash) + REPL_TIMEOUT_SECONDS
+        return len(shard.nodes) > 1 and is_early and not any(map(shard.survives, since_start))
 
     def _power_cut_before_fsync(self) -> float:
         """Returns when the server lost power while the write awaited its fsync, or 0. Until then, a later write proves
@@ -205,7 +225,7 @@ class Loss:
             if is_durable and ending.kind is not Kind.RESTORE:
                 continue
             row = self._why_disk_lacks(ending, min(held_since, ending.time))
-            if row and not (self._promise.is_cluster and self._other_server_could_take_over(ending)):
+            if row and not (self._compares_with_replicas(ending) and self._other_server_could_take_over(ending)):
                 return row
             # A clean shutdown makes the write durable.
             is_durable = is_durable or (not row and ending.kind is Kind.STOP)
@@ -344,6 +364,8 @@ class Loss:
         """Returns true if another server kept running with the write, and nothing has disturbed the election."""
         returned = self._return_after(ending)
         end = returned + COMPARISON_SECONDS
+        if self._promise.failover_timeout:
+            end += self._promise.timeout + SENTINEL_FAILOVER_SECONDS
         faults = (it for it in self._history.faults if it.kind not in EXIT_KINDS or list(it.nodes) != [ending.node])
         # The master waits longer for an election that waits for a disk.
         faults = (it for it in faults if it.kind is not Kind.SLOW_FSYNC or it.seconds > TOLERATED_FSYNC_SECONDS)

@@ -21,11 +21,19 @@ Absent = Literal["none", "master", "replica"]
 
 
 def prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None:
-    """Excuses the writes that are lost when the master returns before a failover."""
+    """Excuses the writes that are lost when the master returns before a failover, and no replica contradicts it."""
     if wiped or not group.settings.keeps_data(fault):
         saved = -math.inf if wiped else group.master.snapshot_time()
-        group.load.excuse(Row.MASTER_RESTARTS_BEHIND, None, saved, math.inf)
+        group.load.excuse(Row.NO_PERSISTENCE if fault == "stop" and not wiped else Row.NO_REPLICA_RETURNS, None, saved, math.inf)
     group.checkpoint()
+
+
+def _yields_to_replica(group: Group, fault: Fault, *, wiped: bool) -> bool:
+    """Returns true if the master will find that its running replicas have newer data."""
+    fleet = group.fleet
+    is_supported = fleet.is_redstart and all(node.programs == fleet.programs for node in group.servers)
+    is_behind = wiped or (fault == "kill" and not group.settings.keeps_data(fault))
+    return is_supported and is_behind and bool(group.replicas) and not fleet.features.acks
 
 
 def _known(group: Group, kind: str) -> int:
@@ -103,8 +111,12 @@ def lose_master(group: Group, fault: Fault, sentinels: list[int], asked: int | N
 
 def restart_master(group: Group, fault: Fault, comeback: Comeback) -> None:
     """The master is back before the sentinels count it as down."""
-    group.load.phase("restart", Outage.RESTART)
-    prepare_restart(group, fault, wiped=comeback.wiped)
+    if _yields_to_replica(group, fault, wiped=comeback.wiped):
+        group.load.phase("restart", Outage.FAILOVER)
+        group.checkpoint()
+    else:
+        group.load.phase("restart", Outage.RESTART)
+        prepare_restart(group, fault, wiped=comeback.wiped)
     group.master.interrupt(fault)
     group.bring_back(group.master, comeback)
 

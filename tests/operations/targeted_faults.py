@@ -132,6 +132,12 @@ class TargetedEpisode(Episode):
             if replicas[1:]:
                 self._await_successor(replicas)
 
+    def restart_behind_replicas(self, master: Node, _replicas: Sequence[Node]) -> None:
+        """The master is back at once with an old snapshot, before anything has noticed its failure."""
+        self._ledger.burst()
+        time.sleep(self._rng.uniform(0.2, 0.6))
+        self._crash(master, self._rng.choice((Kind.KILL, Kind.POWER_CUT)))
+
     def crash_within_a_transaction(self, master: Node, _replicas: Sequence[Node]) -> None:
         """The second start shows whether the first one has repaired the AOF."""
         with self._injector.active(Fault(Kind.KILL, [master])):
@@ -179,8 +185,11 @@ def trials_for(promise: Promise, *, has_replicas: bool, turn: int) -> list[Trial
     of_files: list[Trial] = []
     if promise.durability != "snapshots":
         of_files = [episode.crash_within_a_transaction, episode.crash_with_a_full_disk, episode.fail_fsyncs]
+    of_restarts: list[Trial] = []
+    if promise.durability == "snapshots" and has_replicas and not promise.is_cluster:
+        of_restarts = [episode.restart_behind_replicas]
     if not promise.is_cluster and not promise.failover_timeout:
-        return of_files + [episode.crash_beside_disturbed_replicas] * has_replicas
+        return of_files + of_restarts + [episode.crash_beside_disturbed_replicas] * has_replicas
     own: list[Trial]
     others: list[Trial]
     if promise.has_durable_writes:
@@ -193,4 +202,4 @@ def trials_for(promise: Promise, *, has_replicas: bool, turn: int) -> list[Trial
         own = [episode.stall_master if promise.is_cluster and turn % 3 < 2 else episode.fail_over_and_back]
         others = [episode.stop_beside_lagging_replicas, episode.restart_cut_off_master, episode.cut_off_master]
         others += [episode.stop_beside_lagging_replicas, episode.crash_beside_disturbed_replicas, *of_files]
-    return [*own, others[turn % len(others)]]
+    return [*own, *of_restarts, others[turn % len(others)]]
