@@ -10,6 +10,7 @@
 
 use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
+use redstart_coordination::repl::restart::RestartCheck;
 use redstart_coordination::repl::{Backlog, Failover, Ids, Replicas, Resume, command};
 use redstart_os::sys::alloc::unforked::UnforkedBuffer;
 use redstart_store::call::effects::{PropagationBuffer, Targets};
@@ -26,6 +27,7 @@ const GETACK_FSYNC: &[u8] = b"FSYNC";
 pub mod group;
 pub mod master;
 pub mod replica;
+pub(crate) mod restart;
 
 pub use replica::{LocalExpires, ReplicaState};
 
@@ -35,6 +37,8 @@ pub struct Replication {
     pub backlog: Backlog,
     pub replicas: Replicas,
     pub failover: Failover,
+    pub restart: RestartCheck,
+    copy_back: Option<replica::CopyBack>,
     /// The state of the write lease that sentinels grant to this master. It determines whether the master may accept
     /// writes.
     pub lease: LeaseState,
@@ -68,6 +72,8 @@ impl Replication {
             backlog: Backlog::new(backlog_size, UnforkedBuffer::default()),
             replicas: Replicas::new(now),
             failover: Failover::default(),
+            restart: RestartCheck::default(),
+            copy_back: None,
             lease: LeaseState::default(),
             group: group::AckGroup::default(),
             master: master::Master::default(),
@@ -100,6 +106,11 @@ impl Replication {
     #[inline]
     pub fn is_replica(&self) -> bool {
         self.replica
+    }
+
+    /// Returns true while this master copies newer data from a replica. It then counts as a replica, without `replicaof`.
+    pub(crate) fn is_copying_back(&self) -> bool {
+        self.copy_back.is_some() && self.replica
     }
 
     /// Records that this server, if it is a replica, has made a change that its master has not sent.

@@ -22,15 +22,15 @@ int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags
 "#;
 
 /// Starts a master without data and without persistence.
-fn master_on(port: u16) -> Server {
+fn master_on(dir: TempDir, port: u16) -> Server {
     let mut command = Command::new(binary());
     command.args(["--save", "", "--repl-diskless-sync-delay", "0", "--rdbcompression", "no"]);
     command.args(["--repl-backlog-size", "16384"]);
-    Server::on_port(TempDir::new(), &mut command, port).unwrap_or_else(|(_, exit)| panic!("{}", exit.output))
+    Server::on_port(dir, &mut command, port).unwrap_or_else(|(_, exit)| panic!("{}", exit.output))
 }
 
 pub fn new_master() -> Server {
-    master_on(free_port())
+    master_on(TempDir::new(), free_port())
 }
 
 fn set_keys(count: i64) -> String {
@@ -88,7 +88,7 @@ fn assert_has_all_keys(master: &Server) {
 }
 
 /// Lets `replica` copy a master that then comes back empty. Returns the empty master.
-fn lose_all_keys(replica: &Server, master: Server) -> Server {
+fn lose_all_keys(replica: &Server, mut master: Server) -> Server {
     let port = master.port;
     send(replica.client(), &format!("REPLICAOF 127.0.0.1 {port}"));
     wait_for_sync(&mut replica.client(), &master);
@@ -100,8 +100,9 @@ fn lose_all_keys(replica: &Server, master: Server) -> Server {
         send(replica.client(), "SAVE");
     }
     assert!(copies(replica).is_empty(), "an empty node keeps nothing");
-    drop(master);
-    let master = master_on(port);
+    // After a crash, the replica's data would prevail.
+    assert_eq!(master.stop(), Some(0));
+    let master = master_on(master.into_dir(), port);
     wait_for_sync(&mut replica.client(), &master);
     assert_eq!(replica.client().call(&["DBSIZE"]), Reply::Int(0));
     master
@@ -237,10 +238,24 @@ fn presync_copy_is_not_kept_if_it_is_disabled_or_no_file_has_keys() {
         assert!(copies(&server).is_empty(), "{config}");
     }
     let server = Server::with_config(SNAPSHOTS);
-    send(server.client(), "SAVE;SET unsaved 1");
+    send(server.client(), "SAVE");
     replace_data(server.port, &master);
-    assert!(copies(&server).is_empty() && server.log().contains("1 keys that were never saved"));
+    assert!(copies(&server).is_empty());
     assert_eq!(server.client().info("presync_copy_size"), "0");
+}
+
+#[test]
+#[ignore = "slow"]
+fn presync_copy_without_an_aof_has_the_keys_that_were_never_saved() {
+    for load in ["disabled", "swapdb"] {
+        let master = new_master();
+        let server = Server::with_config(&format!("{SNAPSHOTS}repl-diskless-load {load}\n"));
+        send(server.client(), &format!("SAVE;{}", set_keys(KEYS)));
+        replace_data(server.port, &master);
+        assert_eq!(server.client().call(&["DBSIZE"]), Reply::Int(0), "{load}");
+        run_logged_commands(&server.log());
+        assert_eq!(server.client().call(&["DBSIZE"]), Reply::Int(KEYS), "{load}");
+    }
 }
 
 #[test]

@@ -3,6 +3,8 @@
 mod aof_restart;
 mod atomic_migration;
 mod chaos;
+mod copy_back;
+mod crashed_master;
 mod failover;
 mod link;
 mod master;

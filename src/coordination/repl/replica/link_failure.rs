@@ -44,6 +44,8 @@ pub(crate) enum Cause {
     Loading,
     Busy,
     NoMasterLink,
+    /// The master has restarted with older data than one of its replicas.
+    MasterBehind,
     Rejected(String),
     BadSnapshot(String),
     InvalidStream(String),
@@ -123,6 +125,7 @@ impl Cause {
             Cause::NoMasterLink => {
                 format!("{at} is itself a replica and not in sync with its own master, or is failing over")
             }
+            Cause::MasterBehind => format!("{at} has restarted with older data than a replica, and refuses to sync"),
             Cause::Rejected(reply) => format!("{at} rejected the replication request: {reply}"),
             Cause::BadSnapshot(what) => format!("the RDB sent by {at} cannot be loaded: {what}"),
             Cause::InvalidStream(what) => format!("the replication stream from {at} is invalid: {what}"),
@@ -260,6 +263,7 @@ impl Cause {
             | Cause::FallbackPasswordRejected
             | Cause::Loading
             | Cause::Busy
+            | Cause::MasterBehind
             | Cause::OtherGroup
             | Cause::OtherGroupInCluster
             | Cause::NoMasterLink => {}
