@@ -10,6 +10,7 @@
 
 pub mod cluster;
 mod fail_points;
+mod recency;
 pub mod repl;
 #[cfg(test)]
 #[path = "../../tests/common/samples.rs"]

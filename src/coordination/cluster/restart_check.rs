@@ -16,7 +16,8 @@ use redstart_base::millis::Millis;
 use super::core::{Cluster, Facts, Level, To};
 use super::data::LoadedFiles;
 use super::nodes::{Flags, MYSELF, Node, Peer};
-use super::wire::Body;
+use super::wire::{Body, LeaseHeader};
+use crate::recency::Recency;
 
 /// How long a restarted master waits for its replicas to respond. This equals the time for which a Redis master refuses
 /// writes after it starts.
@@ -57,8 +58,7 @@ impl Cluster {
 
     /// Returns true if this replica has kept running, and has newer data than the files that this master has loaded.
     pub(super) fn is_ahead_of_files(&self, replica: &Node) -> bool {
-        replica.lease_header.is_some_and(|header| header.has_synced)
-            && self.data.files.are_older_than(replica, self.data.files.offset)
+        replica.lease_header.is_some_and(|header| header.has_synced) && should_replace(&self.data.files, false, replica)
     }
 
     pub(super) fn begin_restart_check(&mut self, facts: &Facts, offset: u64) {
@@ -87,13 +87,13 @@ impl Cluster {
         }
         let replicas = || self.nodes.replicas_of(MYSELF);
         let all_respond = replicas().all(|(peer, _)| self.is_responsive(facts, peer));
-        let files = self.data.files;
+        let files = LoadedFiles { offset: restart.offset, ..self.data.files };
         let has_last_history = |node: &Node| {
             node.lease_header.is_some_and(|header| header.history.is_none() || header.history == files.last_history)
         };
         let is_successor = |node: &Node| {
-            restart.has_files_of_a_replica && has_only_its_files(node) && node.offset > restart.offset
-                || files.are_older_than(node, restart.offset) && can_take_over(node)
+            can_take_over(node, restart.has_files_of_a_replica)
+                && should_replace(&files, restart.has_files_of_a_replica, node)
         };
         let best = replicas()
             .filter(|(_, node)| is_successor(node))
@@ -151,9 +151,10 @@ impl Cluster {
     /// Ends the wait without a failover, and logs a warning if that is known to lose data.
     fn keep_loaded_data(&mut self, facts: &Facts, offset: u64) {
         self.restart_check = None;
+        let files = LoadedFiles { offset, ..self.data.files };
         if offset == 0 && !facts.has_keys {
             self.log(Level::Warning, "No replica has taken over. This master continues with an empty dataset.");
-        } else if self.nodes.replicas_of(MYSELF).any(|(_, node)| self.data.files.are_older_than(node, offset)) {
+        } else if self.nodes.replicas_of(MYSELF).any(|(_, node)| should_replace(&files, false, node)) {
             let text = "No replica has taken over. This master continues with the data of its files, which will replace \
                         the newer data of a replica.";
             self.log(Level::Warning, text);
@@ -161,43 +162,55 @@ impl Cluster {
     }
 }
 
-impl LoadedFiles {
-    /// Returns true if the data of `replica` should replace these files, which end at the replication offset `offset`.
-    fn are_older_than(&self, replica: &Node, offset: u64) -> bool {
-        let header = replica.lease_header.unwrap_or_default();
-        if self.is_aof_with_keys && header.is_empty {
-            return false;
-        }
-        if header.history.is_none() {
-            // The replica does not send its replication id. A start from an AOF may have reset this master's offset, so
-            // a higher offset is no evidence against an intact AOF.
-            return !self.is_intact_aof && replica.offset > offset;
-        }
-        if self.history.is_none() || header.history == self.history {
-            return replica.offset > offset;
-        }
-        // The ids differ. The replica's is the later one if this master had it last, or if it followed that of the files.
-        if header.history == self.last_history || header.previous_history == self.history {
-            return replica.offset > 0;
-        }
-        if self.history == self.last_history {
-            return false;
-        }
-        // Neither copy is from this master's last run, so their order is unknown. A higher offset does not prove that the
-        // replica is newer, but a lower one is reason enough to keep the files.
-        replica.offset > offset
+/// Returns how the data of a replica, which has sent `header` and `offset`, relates to a master's `files`. With
+/// `predate_promotion`, the master has written those files as a replica.
+fn compare(files: &LoadedFiles, predate_promotion: bool, header: Option<LeaseHeader>, offset: u64) -> Recency {
+    let newer_if = |is_newer| if is_newer { Recency::Newer } else { Recency::Older };
+    // Both copies are the files of a replica, and either may be of any age.
+    if predate_promotion && header.is_some_and(|header| !header.has_synced) {
+        return Recency::Unknown;
+    }
+    let header = header.unwrap_or_default();
+    if files.is_aof_with_keys && header.is_empty {
+        return Recency::Older;
+    }
+    if header.history.is_none() {
+        // The replica does not send its replication id. A start from an AOF may have reset this master's offset, so
+        // a higher offset is no evidence against an intact AOF.
+        return if files.is_intact_aof { Recency::Older } else { Recency::Unknown };
+    }
+    if files.history.is_none() {
+        return Recency::Unknown;
+    }
+    if header.history == files.history {
+        return newer_if(offset > files.offset);
+    }
+    // The ids differ. The replica's is the later one if this master had it last, or if it followed that of the files.
+    if header.history == files.last_history || header.previous_history == files.history {
+        return newer_if(offset > 0);
+    }
+    if files.history == files.last_history { Recency::Older } else { Recency::Unknown }
+}
+
+/// Returns true if the data of `replica` should replace `files`.
+fn should_replace(files: &LoadedFiles, predate_promotion: bool, replica: &Node) -> bool {
+    match compare(files, predate_promotion, replica.lease_header, replica.offset) {
+        Recency::Newer => true,
+        Recency::Older => false,
+        // A higher offset does not prove that the replica is newer, but a lower one is reason enough to keep the files.
+        Recency::Unknown => replica.offset > files.offset,
     }
 }
 
-/// Returns true if this replica has data from the running cluster and can be asked to take over.
+/// Returns true if this replica can be asked to take over. It needs data from the running cluster, unless the master's
+/// files `predate_promotion`.
 ///
 /// Redis and Valkey replicas are never chosen, because this node cannot know whether they would start an election. They
 /// behave as they would with a Redis master.
-fn can_take_over(replica: &Node) -> bool {
-    replica.lease_header.is_some_and(|header| header.has_synced) && !replica.flags.has(Flags::NO_FAILOVER)
+fn can_take_over(replica: &Node, predate_promotion: bool) -> bool {
+    let Some(header) = replica.lease_header else { return false };
+    if header.has_synced { !replica.flags.has(Flags::NO_FAILOVER) } else { predate_promotion }
 }
 
-/// Returns true if this replica has not synchronized since it started or became a replica.
-fn has_only_its_files(replica: &Node) -> bool {
-    replica.lease_header.is_some_and(|header| !header.has_synced)
-}
+#[cfg(test)]
+mod tests;
