@@ -218,6 +218,7 @@ impl Cluster {
     }
 
     fn close_bus(&mut self) {
+        debug_assert!(self.members().all(|node| node.key().is_some()));
         if !std::mem::replace(&mut self.access.is_closed, true) {
             self.log(Level::Notice, "The cluster bus now admits only nodes that prove the password.");
             self.save_later();
@@ -252,6 +253,7 @@ impl Cluster {
             }
             _ => {}
         }
+        debug_assert!(is_protected || !self.access.is_closed || self.access.policy == AccessPolicy::Required);
         Ok(())
     }
 

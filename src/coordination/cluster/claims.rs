@@ -3,8 +3,8 @@
 //! The claim with the higher config epoch wins, and a node with a stale claim is sent an UPDATE. If two masters have
 //! the same config epoch, one of them takes a new epoch.
 //!
-//! Invariants: a slot has at most one owner, and every owner is a master. A claim is ranked by the config epoch of the
-//! claiming master.
+//! Invariants: a slot has at most one owner, and only a master's claim assigns one. A claim is ranked by the config
+//! epoch of the claiming master.
 //!
 //! Counterpart in C Redis: `clusterUpdateSlotsConfigWith`, `clusterSetNodeAsMaster`,
 //! `clusterHandleConfigEpochCollision`.
@@ -307,6 +307,7 @@ impl Cluster {
     /// Assigns to the master `claimant` each slot in `claim` that is unassigned, is no longer advertised by its owner,
     /// or is owned by a node with a lower config epoch.
     fn apply_claim(&mut self, facts: &Facts, claimant: Peer, epoch: u64, claim: &SlotSet) {
+        debug_assert!(self.nodes[claimant].is_master(), "only a master claims slots");
         if epoch == self.nodes[claimant].config_epoch {
             self.owners.update_released(claimant, claim);
         }

@@ -222,6 +222,9 @@ impl Cluster {
     }
 
     pub(super) fn push_action(&mut self, action: Action) {
+        if let Action::Send(_, message) = &action {
+            self.check_message(message);
+        }
         self.actions.push_back(action);
     }
 
@@ -345,6 +348,7 @@ impl Cluster {
 
     /// Updates the sender's state from the header fields that every message has.
     fn update_sender(&mut self, facts: &Facts, sender: Peer, message: &Message) {
+        debug_assert!(sender != MYSELF && !self.nodes[sender].is_in_handshake(), "only a member changes the state");
         if message.current_epoch > self.current_epoch {
             self.current_epoch = message.current_epoch;
             self.save_later();
@@ -464,6 +468,7 @@ impl Cluster {
 
     /// Completes a handshake: the node gets its real id and becomes a cluster member.
     fn complete_handshake(&mut self, facts: &Facts, peer: Peer, message: &Message) {
+        debug_assert!(!self.nodes[peer].has_expected_id || self.nodes[peer].id == message.sender);
         self.nodes.rename(peer, message.sender);
         self.store_lease_header(peer, message.lease_header);
         let node = &mut self.nodes[peer];
@@ -525,6 +530,7 @@ impl Cluster {
             self.migrate_to_orphan_if_needed(facts);
         }
         self.update_state(facts);
+        self.check_state(facts);
     }
 
     /// Prepares for a clean shutdown.

@@ -101,6 +101,8 @@ impl Cluster {
             }
         }
 
+        debug_assert_eq!(own.len() + moved.values().map(|it| it.slots.len()).sum::<usize>(), assignment.slots.len());
+
         let mut migrating: BTreeMap<Peer, Assignment> = BTreeMap::new();
         let is_answered_as_owner = |slot: Slot| own.has(slot) && self.owners.is_own(slot);
         for (slot, target) in self.owners.migrating.iter().filter(|(slot, _)| is_answered_as_owner(**slot)) {

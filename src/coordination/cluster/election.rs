@@ -3,9 +3,9 @@
 //!
 //! A request is repeated with the same epoch, because a master that has not yet learned of the failure does not vote.
 //!
-//! Invariants: a master votes at most once per epoch, and persists the vote before sending it. A master that has voted
-//! for a replica stops answering the old master's pings, and does not vote within a node timeout of its last answer.
-//! Since any two majorities intersect, a master and its successor never accept writes at the same time.
+//! Invariants: a master votes at most once per epoch, and persists the vote before sending it. In an automatic failover
+//! among Redstart nodes, it does not vote within a node timeout of its last answer to the old master's pings, and then
+//! stops answering them. Since any two majorities intersect, the old master's lease has ended before the election does.
 //!
 //! Counterpart in C Redis: `clusterHandleSlaveFailover`, `clusterSendFailoverAuthIfNeeded`.
 
@@ -232,8 +232,15 @@ impl Cluster {
             self.log(Level::Debug, text);
             return;
         }
+        debug_assert_ne!(self.last_vote_epoch, self.current_epoch, "a master votes once per epoch");
         self.last_vote_epoch = self.current_epoch;
         if let Some(master) = self.nodes[candidate].master {
+            let is_old = |at: Millis| facts.now.since(at) > self.settings.node_timeout;
+            debug_assert!(
+                message.is_forced
+                    || self.nodes[master].answered_at.is_none_or(is_old)
+                    || self.has_mixed_election(master)
+            );
             self.nodes[master].voted_at = Some(facts.now);
             self.nodes[master].failover_vote = (!message.is_forced).then_some((facts.now, candidate));
         }

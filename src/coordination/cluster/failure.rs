@@ -3,9 +3,9 @@
 //! This node marks a peer as PFAIL when a ping times out, and as FAIL when a majority reports the same. This module
 //! also clears those flags and computes the cluster state that clients see.
 //!
-//! Invariant: this node accepts writes only while a majority of the masters with slots, including itself, has answered
-//! a ping sent within the last `cluster-node-timeout`. After a restart, a stall or a partition it must therefore
-//! contact them first.
+//! Invariant: without a voter configuration, this node accepts writes only while a majority of the masters with slots
+//! has answered a ping sent within the last `cluster-node-timeout`. This node and displaced ones need no ping. After a
+//! restart, a stall or a partition it must therefore contact the masters first.
 //!
 //! Counterpart in C Redis: `markNodeAsFailingIfNeeded`, `clearNodeFailureIfNeeded`, `clusterUpdateState`.
 

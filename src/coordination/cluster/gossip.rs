@@ -93,6 +93,7 @@ impl Cluster {
         let payload = self.build_ping_payload(facts, Some(peer));
         let node = &mut self.nodes[peer];
         let is_meet = node.flags.has(Flags::MEET) || node.repeats_meet;
+        debug_assert!(!(is_meet && node.has_expected_id), "a node that is known from gossip gets no MEET");
         // Keep the time of the oldest unanswered ping.
         node.ping_sent.get_or_insert(facts.now);
         node.pinged = Some(facts.now);

@@ -3,7 +3,8 @@
 //! The replica makes its epoch durable, asks its master to pause writes, waits until it has caught up, and starts an
 //! election. A replica whose disk hangs therefore does not disturb its master.
 //!
-//! Invariant: an attempt times out five seconds after that fsync, and a paused master resumes writes after at most ten.
+//! Invariants: an attempt times out five seconds after that fsync. A master's pause ends at most ten seconds after the
+//! replica's request.
 //!
 //! Counterpart in C Redis: `clusterHandleManualFailover`, `resetManualFailover`.
 //!

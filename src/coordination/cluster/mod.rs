@@ -23,6 +23,7 @@ mod epoch;
 pub(crate) mod failure;
 pub mod gossip;
 mod hostnames;
+mod invariants;
 pub mod manual_failover;
 mod moved_slots;
 pub mod nodes;

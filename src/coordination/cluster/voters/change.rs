@@ -178,6 +178,12 @@ impl Cluster {
     }
 
     fn begin_change(&mut self, facts: &Facts, wanted: VoterConfig) {
+        debug_assert!(
+            self.voters.config.version.is_committed
+                || wanted == self.voters.config
+                || self.rule_disabled(Rule::PendingChangeFinishesFirst),
+            "a change that has started is completed first"
+        );
         let ballot = self.open_ballot(facts, 1);
         self.last_vote_epoch = ballot.epoch;
         let promise = self.storage.request_sync();
@@ -279,6 +285,7 @@ impl Cluster {
         if skips_joint_consensus {
             record.members.clone_from(&record.next);
         }
+        debug_assert!(change.record.is_none(), "an epoch has one configuration");
         change.record = Some((record.clone(), BTreeSet::new()));
         let state = change.state.clone();
         self.store_voter_config(facts, &record, &state);
@@ -327,6 +334,7 @@ impl Cluster {
         if !is_stored || !is_accepted || self.would_delay_election(facts) {
             return;
         }
+        debug_assert!(!record.version.is_committed, "a joint configuration precedes each committed one");
         let (committed, state) = (record.committed(), state.clone());
         self.voters.change = None;
         self.store_voter_config(facts, &committed, &state);
@@ -350,6 +358,10 @@ impl Cluster {
             newer.for_each(|voted| slots.subtract(&voted.slots));
             self.remember_vote(*epoch, &slots, None);
         }
+        debug_assert!(
+            state.voted.iter().all(|(epoch, slots)| slots.is_empty() || self.last_vote_epoch_for(slots) >= *epoch),
+            "a new voter knows the votes of the old ones"
+        );
         self.current_epoch = self.current_epoch.max(config.version.epoch);
         let had_config = self.has_voter_config();
         self.voters.config = config.clone();

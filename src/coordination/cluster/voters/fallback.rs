@@ -34,6 +34,10 @@ impl Cluster {
         }
         let known_since = self.voters.stored_at.unwrap_or(self.stall_detector.started);
         if let Some(reason) = self.fallback_reason(facts, &self.voters.config, known_since) {
+            let is_requested = self.voters.is_unconfirmed_takeover || self.settings.voters == Policy::Masters;
+            let may_elect =
+                |voter: &VoterId| voter.node != self.nodes.me().id && !self.has_left(facts, voter, known_since);
+            debug_assert!(is_requested || !self.voters.config.has_quorum(may_elect));
             self.fall_back(facts, reason);
         }
     }

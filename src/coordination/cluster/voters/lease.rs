@@ -32,6 +32,11 @@ impl Cluster {
         let is_granted = is_acceptable && !needs_new_epoch;
         if let Some(sender) = sender {
             if is_granted {
+                debug_assert!(
+                    ping.config_epoch >= self.last_vote_epoch_for(&ping.slots)
+                        || self.rule_disabled(Rule::GrantChecksVotes)
+                        || self.rule_disabled(Rule::GrantChecksPendingVotes)
+                );
                 let grant = Grant { at: facts.now, request_time, slots: ping.slots.clone() };
                 self.nodes[sender].grant_given = Some(grant);
                 self.voters.candidate.has_granted_lease |= sender == self.shard_master();

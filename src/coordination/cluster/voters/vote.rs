@@ -2,8 +2,8 @@
 //!
 //! The candidate is a replica that replaces its master, or a master that needs a new epoch to regain its lease.
 //!
-//! Invariants: a voter votes at most once per epoch, and persists the vote before sending it. A voter does not vote on
-//! slots that another node may still write under that voter's grant.
+//! Invariants: a voter votes at most once per epoch, and persists the vote before sending it. Unless the request is
+//! forced, a voter does not vote on slots that another node may still write under that voter's grant.
 //!
 //! Counterpart in C Redis: `clusterHandleSlaveFailover`.
 
@@ -237,6 +237,14 @@ impl Cluster {
             return self.log(Level::Debug, text);
         }
         let request_time = message.lease_header.map_or(0, |header| header.request_time);
+        let is_in_force = |grant: &Grant| {
+            facts.now.since(grant.at) <= self.settings.node_timeout && grant.slots.intersects(&message.slots)
+        };
+        let may_write =
+            |(peer, node): (Peer, &Node)| peer != candidate && node.grant_given.as_ref().is_some_and(is_in_force);
+        debug_assert!(
+            message.is_forced || !self.nodes.iter().any(may_write) || self.rule_disabled(Rule::VoteWaitsForGrants)
+        );
         self.vote(facts, candidate, message.current_epoch, &message.slots, request_time);
         let text = format!(
             "Failover auth granted to {} for epoch {}",
@@ -251,6 +259,7 @@ impl Cluster {
     }
 
     fn vote(&mut self, facts: &Facts, candidate: Peer, epoch: u64, slots: &SlotSet, request_time: u64) {
+        debug_assert!(epoch > self.last_vote_epoch || self.rule_disabled(Rule::OneVoteInAnEpoch));
         self.last_vote_epoch = epoch;
         let id = self.nodes[candidate].id;
         self.remember_vote(epoch, slots, Some((facts.now, id)));

@@ -12,6 +12,7 @@ mod epochs;
 mod message_filters;
 mod migrations;
 mod operations;
+mod rejected_commands;
 mod repeated_changes;
 mod resets;
 mod restarts;
