@@ -329,6 +329,7 @@ impl Cluster {
     pub fn reset(&mut self, facts: &Facts, hard: bool) {
         self.leave_shard(facts);
         self.voters = Voters::new(self.rng.next_u64());
+        self.open_votes.clear();
         self.storage.reset();
         self.reserved_epochs = None;
         self.restart_check = None;

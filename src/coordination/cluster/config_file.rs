@@ -9,7 +9,7 @@
 //! ```text
 //! ID HOST:PORT@BUSPORT[,HOSTNAME] FLAGS MASTER PING-SENT PONG-RECEIVED CONFIG-EPOCH LINK SLOTS...
 //! vars currentEpoch N lastVoteEpoch N shardId ID [hadKeys 1] [foreignKeys 1] [staleAof 1]
-//!     [votersEpoch N] [votersPinned 1]
+//!     [votersEpoch N] [votersPinned 1] [openVote ID,EPOCH,SLOTS...]...
 //! ```
 
 use std::collections::BTreeMap;
@@ -25,6 +25,7 @@ use super::access::Trust;
 use super::addresses::ClientTransport;
 use super::core::{Cluster, Facts, Level, Settings};
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Peer};
+use super::open_votes::OpenVote;
 
 const FLAG_NAMES: &[(Flags, &str)] = &[
     (Flags::MYSELF, "myself"),
@@ -138,7 +139,7 @@ impl Cluster {
         let pinned = if self.voters.config.is_pinned { " votersPinned 1" } else { "" };
         let voters_epoch = self.voter_config_epoch().map_or_else(String::new, |epoch| format!(" votersEpoch {epoch}"));
         let shard = self.nodes().me().shard.map_or_else(String::new, |id| format!(" shardId {id}"));
-        let rest = format!("{voters_epoch}{pinned}{}", self.access_vars());
+        let rest = format!("{voters_epoch}{pinned}{}{}", self.open_vote_vars(), self.access_vars());
         let vars = format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{aof}{rest}\n");
         self.node_lines(facts, &slots, None) + &vars
     }
@@ -216,6 +217,7 @@ impl Cluster {
             );
             cluster.log(Level::Warning, text);
         }
+        cluster.open_votes = vars.open_votes;
         cluster.storage.durable_epoch = cluster.current_epoch;
         cluster.data.loaded_epoch = cluster.current_epoch;
         Ok(cluster)
@@ -374,6 +376,7 @@ struct Vars {
     shard: Option<NodeId>,
     is_bus_closed: Option<bool>,
     trust: BTreeMap<NodeId, Trust>,
+    open_votes: Vec<OpenVote>,
 }
 
 fn parse_vars(words: &[&[u8]]) -> Result<Vars, String> {
@@ -391,6 +394,7 @@ fn parse_vars(words: &[&[u8]]) -> Result<Vars, String> {
             b"votersPinned" => vars.is_pinned = number? > 0,
             b"votersEpoch" => vars.voters_epoch = number?,
             b"shardId" => vars.shard = RunId::parse(value),
+            b"openVote" => vars.open_votes.extend(OpenVote::parse(value)),
             b"busClosed" => vars.is_bus_closed = Some(number? > 0),
             // A damaged key is skipped, because the two nodes can pair again.
             _ => vars.trust.extend(name.strip_prefix(b"busKey-").and_then(RunId::parse).zip(Trust::parse(value))),

@@ -23,6 +23,7 @@ use super::failure::{StallDetector, State};
 use super::gossip::PingState;
 use super::manual_failover::ManualFailover;
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Nodes, Peer};
+use super::open_votes::OpenVote;
 use super::pending_claim::PendingClaim;
 use super::restart_check::RestartCheck;
 use super::slot_migration::Migrations;
@@ -151,6 +152,7 @@ pub struct Cluster {
     pub(super) owners: Owners,
     pub(super) current_epoch: u64,
     pub(super) last_vote_epoch: u64,
+    pub(super) open_votes: Vec<OpenVote>,
     pub(super) state: State,
     pub(super) ping_state: PingState,
     pub(super) election: Election,
@@ -187,6 +189,7 @@ impl Cluster {
             owners: Owners::default(),
             current_epoch: 0,
             last_vote_epoch: 0,
+            open_votes: Vec::new(),
             state: State::default(),
             ping_state: PingState::default(),
             election: Election::default(),
@@ -372,6 +375,7 @@ impl Cluster {
             }
             self.save_later();
         }
+        self.close_lost_vote(message);
         self.record_paused_offset(facts, sender, message);
         self.on_lease_header(facts, sender, message);
     }
@@ -396,7 +400,9 @@ impl Cluster {
             }
             Body::VoteRequest if message.current_epoch == 0 => self.on_successor_awaits_disk(facts, sender),
             Body::VoteRequest if self.has_voter_config() => self.on_config_vote_request(facts, sender, message),
-            Body::Vote if self.has_voter_config() => self.on_config_vote(facts, sender, message),
+            Body::Vote if self.has_voter_config() || self.nodes.me().is_master() => {
+                self.on_config_vote(facts, sender, message)
+            }
             Body::VoteRequest => self.on_vote_request(facts, sender, message),
             Body::Vote => self.on_vote(facts, sender, message),
             Body::Voters(reconfig) => self.on_reconfig_message(facts, sender, message, reconfig),
@@ -520,6 +526,7 @@ impl Cluster {
         self.report_late_master(facts);
         self.check_node_timeouts(facts);
         self.tick_manual_failover(facts);
+        self.close_decided_votes();
         self.tick_pending_claim(facts);
         self.tick_voters(facts);
         self.tick_access(facts);

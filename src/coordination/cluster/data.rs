@@ -12,7 +12,7 @@ use redstart_base::slots::SlotSet;
 use super::NodeId;
 use super::core::{Cluster, Facts, Level};
 use super::nodes::{MYSELF, Peer};
-use super::wire::{HistoryTag, Message};
+use super::wire::{HistoryTag, LeaseHeader, Message};
 use crate::repl::freshness::{ClusterEvidence, Freshness};
 
 /// The minimum time for which a node does not vote after starting from a damaged nodes.conf.
@@ -82,9 +82,9 @@ pub struct DataState {
     /// The initial load of the dataset has finished.
     has_loaded: bool,
     /// At the last check, this node was deliberately sending nothing on the cluster bus. `unanswered` holds the
-    /// incoming links, and their senders, that await a PONG.
+    /// incoming links that await a PONG, each with its sender and the header of that PONG.
     pub(crate) was_bus_suspended: bool,
-    unanswered: BTreeMap<u64, Option<NodeId>>,
+    unanswered: BTreeMap<u64, (Option<NodeId>, Option<LeaseHeader>)>,
 }
 
 impl Cluster {
@@ -196,9 +196,15 @@ impl Cluster {
     pub(super) fn resume_bus(&mut self, facts: &Facts) {
         let is_suspended = self.is_bus_suspended(facts);
         if std::mem::replace(&mut self.data.was_bus_suspended, is_suspended) && !is_suspended {
-            for (link, sender) in std::mem::take(&mut self.data.unanswered) {
+            for (link, (sender, deferred)) in std::mem::take(&mut self.data.unanswered) {
+                // A late PONG must not hide this node's vote against the sender.
+                let header = deferred.map(|LeaseHeader { request_time, needs_new_epoch, .. }| LeaseHeader {
+                    request_time,
+                    needs_new_epoch,
+                    ..self.build_lease_header(facts)
+                });
                 // CLUSTER FORGET may have removed the ping's sender while the PONG was deferred.
-                self.send_pong(facts, link, sender.and_then(|id| self.nodes.find(id)), None);
+                self.send_pong(facts, link, sender.and_then(|id| self.nodes.find(id)), header);
             }
             for peer in self.linked_peers(|_| true) {
                 self.nodes[peer].ping_sent = None;
@@ -209,9 +215,9 @@ impl Cluster {
 
     /// Defers the PONG on this link until this node may send on the cluster bus again, for example after loading its
     /// data.
-    pub(super) fn defer_pong(&mut self, link: u64, sender: Option<NodeId>) {
+    pub(super) fn defer_pong(&mut self, link: u64, sender: Option<NodeId>, header: Option<LeaseHeader>) {
         self.data.was_bus_suspended = true;
-        self.data.unanswered.insert(link, sender);
+        self.data.unanswered.insert(link, (sender, header));
     }
 
     /// Handles the end of the initial load. Also called if there was nothing to load. `filled` holds the slots that

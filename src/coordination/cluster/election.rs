@@ -49,6 +49,12 @@ pub struct Election {
     logged_blocker: Option<&'static str>,
 }
 
+impl Election {
+    pub fn has_ballot(&self) -> bool {
+        self.ballot.is_some()
+    }
+}
+
 impl Cluster {
     pub(super) fn end_election(&mut self) {
         self.reset_candidate();
@@ -63,7 +69,13 @@ impl Cluster {
 
     /// Starts or continues this node's election, if it has a reason for one.
     pub(super) fn run_election(&mut self, facts: &Facts) {
-        if self.has_voter_config() { self.run_voter_election(facts) } else { self.stand_for_election(facts) }
+        if self.has_voter_config() {
+            self.run_voter_election(facts);
+        } else if self.nodes.me().is_master() {
+            self.run_reconfirmation(facts);
+        } else {
+            self.stand_for_election(facts);
+        }
     }
 
     pub(super) fn stand_for_election(&mut self, facts: &Facts) {
@@ -222,7 +234,7 @@ impl Cluster {
         }
     }
 
-    /// Handles a replica's vote request when the masters with slots vote, as in Redis.
+    /// Handles a vote request when the masters with slots vote, as in Redis.
     pub(super) fn on_vote_request(&mut self, facts: &Facts, candidate: Peer, message: &Message) {
         if !self.nodes.me().owns_slots() || self.is_bus_suspended(facts) || self.is_awaiting_voter_config() {
             return;
@@ -244,6 +256,7 @@ impl Cluster {
             self.nodes[master].voted_at = Some(facts.now);
             self.nodes[master].failover_vote = (!message.is_forced).then_some((facts.now, candidate));
         }
+        self.open_vote(candidate, message);
         let sequence = self.storage.request_sync();
         let text = format!(
             "Failover auth granted to {} for epoch {}",
@@ -251,7 +264,9 @@ impl Cluster {
             self.current_epoch
         );
         self.log(Level::Notice, text);
-        let vote = Answer { to: message.sender, epoch: self.current_epoch, body: Body::Vote, lease_from: None };
+        // A master counts only a vote that echoes the time of its request.
+        let lease_from = message.lease_header.filter(|_| message.master.is_none()).map(|header| header.request_time);
+        let vote = Answer { to: message.sender, epoch: self.current_epoch, body: Body::Vote, lease_from };
         self.send_when_durable(facts, sequence, vote);
     }
 
@@ -273,6 +288,11 @@ impl Cluster {
         if self.last_vote_epoch == self.current_epoch {
             return Some("already voted for this epoch");
         }
+        if self.nodes[candidate].owns_slots() && message.master.is_none() {
+            return self
+                .reconfirmation_refusal(facts, candidate, message)
+                .or_else(|| self.claim_refusal(candidate, message));
+        }
         let Some(master) = self.nodes[candidate].master.filter(|_| !self.nodes[candidate].is_master()) else {
             return Some("it is a master, or this node does not know which master it replicates");
         };
@@ -290,7 +310,11 @@ impl Cluster {
         if self.nodes[master].voted_at.is_some_and(|at| facts.now.since(at) < limit) {
             return Some("recently voted for another failover of this master");
         }
-        let is_newer = |owner: Peer| self.nodes[owner].config_epoch > message.config_epoch;
+        self.claim_refusal(candidate, message)
+    }
+
+    fn claim_refusal(&self, candidate: Peer, message: &Message) -> Option<&'static str> {
+        let is_newer = |owner: Peer| owner != candidate && self.nodes[owner].config_epoch > message.config_epoch;
         let is_stale = message.slots.iter().any(|slot| self.owners.of(slot).is_some_and(is_newer));
         is_stale.then_some("a slot that the candidate claims has an owner with a higher config epoch")
     }

@@ -161,6 +161,9 @@ impl Cluster {
         if self.has_voter_config() {
             return config_epoch < self.last_vote_epoch_for(slots);
         }
+        if self.uses_open_votes(master) {
+            return self.rivals_of(master, config_epoch, slots).next().is_some();
+        }
         // This covers a manual failover. After any other vote, this node does not answer the master at all.
         self.nodes[master].voted_at.is_some_and(|at| facts.now.since(at) <= TIMEOUT_MS)
     }

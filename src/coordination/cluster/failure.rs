@@ -14,6 +14,7 @@ use redstart_base::millis::Millis;
 use super::NodeId;
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::nodes::{Flags, Link, MYSELF, Node, Peer};
+use super::voters::Rule;
 use super::wire::Body;
 
 /// How long a master whose write lease has expired waits for a majority of the voting nodes to reply, before it reports
@@ -138,12 +139,50 @@ impl Cluster {
             self.save_later();
         }
         self.clear_failure_if_needed(facts, peer);
+        self.record_renewal(peer);
         self.renew_lease(facts);
         // A PONG extends this node's write lease, counted from the send time of the oldest unanswered ping. After an
         // outage that time is too old to be useful, so ping again at once.
         if self.nodes[peer].acked_ping_sent.is_some_and(|at| facts.now.since(at) > self.settings.node_timeout / 2) {
             self.ping(facts, peer);
         }
+    }
+
+    /// Decides whether the PONG that `peer` has just sent counts towards this node's write lease.
+    fn record_renewal(&mut self, peer: Peer) {
+        let is_refused = self.nodes[peer].lease_header.is_some_and(|header| header.needs_new_epoch);
+        let is_refused = is_refused && self.uses_open_votes(MYSELF);
+        let node = &mut self.nodes[peer];
+        let ping_sent = if node.supports_extensions() { node.echoed_ping_sent } else { node.acked_ping_sent };
+        if is_refused {
+            node.renewed_from = None;
+        } else if ping_sent > node.last_void_ping {
+            node.renewed_from = node.acked_ping_sent;
+        }
+    }
+
+    /// Makes this master's writes wait until a majority has answered a new ping. An earlier answer says nothing about a
+    /// failover that has happened since. Under a voter configuration, `request_lease` does this.
+    pub(super) fn require_new_lease(&mut self, facts: &Facts) {
+        if self.has_voter_config() || !self.nodes.me().owns_slots() {
+            return;
+        }
+        if !self.rule_disabled(Rule::RoleChangeVoidsPongs) {
+            for (_, node) in self.nodes.iter_mut() {
+                (node.renewed_from, node.last_void_ping) = (None, node.pinged);
+            }
+        }
+        self.state.writable_until = Some(facts.now);
+        self.renew_lease(facts);
+        for peer in self.linked_peers(Node::owns_slots) {
+            self.ping(facts, peer);
+        }
+    }
+
+    /// Returns true if this master pings `node` at every tick, because the node's last answer has not renewed the lease.
+    pub(super) fn awaits_renewal_by(&self, node: &Node) -> bool {
+        let needs_lease = !self.has_voter_config() && self.nodes.me().owns_slots() && !self.manual_failover.is_paused();
+        node.renewed_from.is_none() && node.owns_slots() && needs_lease
     }
 
     /// Returns true if this node has voted to replace `node` and has not learned the outcome of the election yet.
@@ -169,12 +208,16 @@ impl Cluster {
         if self.has_voter_config() || self.is_awaiting_voter_config() {
             return self.renew_lease_from_grants(facts);
         }
+        if self.manual_failover.is_paused() {
+            self.state.writable_until = None;
+            return;
+        }
         // A master that this node has voted to replace does not count towards the majority while the outcome is
         // unknown, because it may no longer be a master.
         let reached = |(peer, node): (Peer, &Node)| match peer {
-            MYSELF => Some(facts.now),
+            MYSELF => (!self.has_voted_for_rival()).then_some(facts.now),
             _ if node.is_displaced() => Some(facts.now),
-            _ => node.acked_ping_sent.filter(|_| !self.has_unresolved_vote(node)),
+            _ => node.renewed_from.filter(|_| !self.has_unresolved_vote(node)),
         };
         let mut times: Vec<Millis> = self.nodes.slot_owners().filter_map(reached).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));

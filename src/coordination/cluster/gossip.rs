@@ -111,7 +111,7 @@ impl Cluster {
 
     pub(super) fn send_pong(&mut self, facts: &Facts, link: u64, sender: Option<Peer>, header: Option<LeaseHeader>) {
         if self.is_bus_suspended(facts) {
-            return self.defer_pong(link, sender.map(|peer| self.nodes[peer].id));
+            return self.defer_pong(link, sender.map(|peer| self.nodes[peer].id), header);
         }
         let (timeout_ms, has_voter_config) = (self.election_ms(), self.has_voter_config());
         if let Some(sender) = sender.and_then(|peer| self.nodes.get_mut(peer)) {
@@ -339,6 +339,7 @@ impl Cluster {
                 && (node.owns_slots() || config.has(node.id) || pong_age(node) > limit || is_unclear(node))
                 || age(node) > voter_limit && config.has(node.id)
                 || age(node) > MASTER_PING_MS && own_master == Some(node.id)
+                || age(node) > 0 && (self.awaits_renewal_by(node) || self.awaits_outcome_of(node.id))
         };
         let failover_replica = self.manual_failover.target_replica();
         // A node that cannot write nodes.conf drops pings. If it is a replica, `maintain_links` may keep its link.

@@ -33,10 +33,13 @@ impl Cluster {
             return;
         }
         let has_answered = |node: &Node| {
-            node.is_displaced()
-                || node.acked_ping_sent.is_some_and(|at| facts.now.since(at) < self.settings.node_timeout)
+            node.is_displaced() || node.renewed_from.is_some_and(|at| facts.now.since(at) < self.settings.node_timeout)
         };
-        let supports = |peer: Peer| peer == MYSELF || has_answered(&self.nodes[peer]);
+        let supports = |peer: Peer| match peer {
+            MYSELF => !self.has_voted_for_rival(),
+            _ => has_answered(&self.nodes[peer]),
+        };
+        assert!(!self.manual_failover.is_paused(), "a paused master holds a lease");
         assert!(self.is_master_majority(supports), "a lease lacks the answers of a majority");
     }
 

@@ -4,7 +4,7 @@
 //! election. A replica whose disk hangs therefore does not disturb its master.
 //!
 //! Invariants: an attempt times out five seconds after that fsync. A master's pause ends at most ten seconds after the
-//! replica's request.
+//! replica's request, and the master then writes only under a new lease.
 //!
 //! Counterpart in C Redis: `clusterHandleManualFailover`, `resetManualFailover`.
 //!
@@ -315,6 +315,7 @@ impl Cluster {
     pub(super) fn reset_manual_failover(&mut self, facts: &Facts) {
         if std::mem::take(&mut self.manual_failover).is_paused() {
             self.request_lease(facts);
+            self.require_new_lease(facts);
             self.push_action(Action::ResumeWrites);
         }
     }

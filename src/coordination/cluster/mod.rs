@@ -27,6 +27,7 @@ mod invariants;
 pub mod manual_failover;
 mod moved_slots;
 pub mod nodes;
+mod open_votes;
 mod pending_claim;
 mod promotion;
 pub(crate) mod publish;

@@ -175,6 +175,10 @@ pub struct Node {
     pub(crate) pinged: Option<Millis>,
     /// The send time of the latest ping that the node has answered.
     pub(crate) acked_ping_sent: Option<Millis>,
+    /// Like `acked_ping_sent`, for the answers that count towards the local node's write lease under the standard quorum.
+    pub(super) renewed_from: Option<Millis>,
+    /// The answer to a ping sent up to this time does not count, because the local node's role has been at stake since.
+    pub(super) last_void_ping: Option<Millis>,
     /// When the latest Pub/Sub message was sent to the node.
     pub(crate) published: Option<Millis>,
     /// When any message was last received from the node.
@@ -264,6 +268,8 @@ impl Node {
             pong_received: None,
             pinged: None,
             acked_ping_sent: None,
+            renewed_from: None,
+            last_void_ping: None,
             published: None,
             data_received: None,
             failed_at: None,

@@ -28,6 +28,7 @@ impl Cluster {
         self.use_votes_as_grants();
         self.promotion = self.storage.request_sync();
         self.take_over(facts, epoch);
+        self.require_new_lease(facts);
         self.push_action(Action::FlushMessages);
     }
 

@@ -129,6 +129,9 @@ impl Cluster {
             Some(_) => ELECTION_MS,
         };
         if is_useless || facts.now.since(restart.since) > limit || !self.nodes.me().owns_slots() {
+            if restart.successor.is_some() {
+                self.require_new_lease(facts);
+            }
             return self.keep_loaded_data(facts, restart.offset);
         }
         self.restart_check = Some(restart);

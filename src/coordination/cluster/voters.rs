@@ -189,6 +189,9 @@ impl Cluster {
             // with persistence disabled. An empty dataset counts, because it may be newer than the master's snapshot.
             has_synced: facts.data_age.is_some() && !facts.is_loading && !self.data.is_foreign,
             needs_new_epoch: false,
+            is_candidate: self.election.has_ballot()
+                || self.voters.candidate.has_ballot()
+                || self.pending_claim.is_some(),
             has_ack_group: self.settings.has_ack_group,
             has_slot_data: self.data.files.has_slot_data,
             is_empty: !facts.has_keys,
@@ -276,6 +279,8 @@ impl Cluster {
         self.check_fallback(facts);
         if self.has_voter_config() {
             self.run_voter_election(facts);
+        } else if self.nodes.me().is_master() {
+            self.run_reconfirmation(facts);
         }
         self.tick_voter_config(facts);
     }

@@ -71,6 +71,7 @@ const QUERY_REVISION_2: u8 = 8;
 const EMPTY: u8 = 16;
 /// The position of the two bits of `Access`.
 const ACCESS_SHIFT: u8 = 5;
+const CANDIDATE: u8 = 128;
 /// Valkey's extension types for `cluster-announce-client-*`. Redis 8 uses type 4 for a secret, so these are never sent
 /// to Redis.
 const CLIENT_IPV4: u16 = 4;
@@ -132,9 +133,11 @@ pub struct LeaseHeader {
     pub(crate) is_eligible: bool,
     /// The sender is a replica that has synchronized with its shard since it started.
     pub(crate) has_synced: bool,
-    /// In a reply: the sender has voted on the receiver's slots in a newer epoch. Under a voter configuration, it
-    /// therefore refuses the receiver a write lease.
+    /// In a reply: the sender has voted on the receiver's slots in a newer epoch. It therefore refuses the receiver a
+    /// write lease.
     pub needs_new_epoch: bool,
+    /// The sender may still win an election for which it has requested votes.
+    pub(crate) is_candidate: bool,
     /// The sender has `min-replicas-to-ack` set.
     pub(crate) has_ack_group: bool,
     /// The sender has not lost the keys of an imported slot in a recent restart. See `moved_slots`.
@@ -181,6 +184,7 @@ impl LeaseHeader {
             is_eligible: bits & ELIGIBLE != 0,
             has_synced: bits & HAS_SYNCED != 0,
             needs_new_epoch: bits & NEEDS_NEW_EPOCH != 0,
+            is_candidate: more_bits & CANDIDATE != 0,
             has_ack_group: more_bits & ACK_GROUP != 0,
             has_slot_data: more_bits & SLOT_DATA != 0,
             is_empty: more_bits & EMPTY != 0,
@@ -214,6 +218,7 @@ impl LeaseHeader {
             (self.has_ack_group, ACK_GROUP),
             (self.has_slot_data, SLOT_DATA),
             (self.is_empty, EMPTY),
+            (self.is_candidate, CANDIDATE),
             (true, (self.access as u8) << ACCESS_SHIFT),
         ]));
         put16(out, [self.history, self.previous_history].map(|tag| tag.map_or(0, |tag| tag.0.get())));

@@ -134,6 +134,8 @@ impl Cluster {
             self.voters.released_at = Some(facts.now);
             self.state.writable_until = None;
             self.nodes.iter_mut().for_each(|(_, node)| node.grant_received = None);
+        } else {
+            self.renew_lease(facts);
         }
     }
 

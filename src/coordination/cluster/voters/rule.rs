@@ -46,6 +46,9 @@ pub enum Rule {
     ChangeTransfersOwners,
     VoterHasIncarnation,
     NodesConfHasVotersEpoch,
+    RoleChangeVoidsPongs,
+    VoteStaysOpen,
+    ReconfirmationExcludesRivals,
 }
 
 impl Cluster {

@@ -1,6 +1,7 @@
 //! Elections under a voter configuration.
 //!
-//! The candidate is a replica that replaces its master, or a master that needs a new epoch to regain its lease.
+//! The candidate is a replica that replaces its master, or a master that needs a new epoch to regain its lease. Such
+//! a master collects its votes here under the standard quorum too; see `open_votes`.
 //!
 //! Invariants: a voter votes at most once per epoch, and persists the vote before sending it. Unless the request is
 //! forced, a voter does not vote on slots that another node may still write under that voter's grant.
@@ -56,6 +57,12 @@ pub(super) struct Candidate {
     /// When this replica was last found ineligible.
     blocked_at: Option<Millis>,
     logged_blocker: Option<&'static str>,
+}
+
+impl Candidate {
+    pub fn has_ballot(&self) -> bool {
+        self.ballot.is_some()
+    }
 }
 
 impl Cluster {
@@ -169,7 +176,7 @@ impl Cluster {
         self.voters.config.all().filter_map(|voter| self.peer_of(voter)).any(refuses)
     }
 
-    fn request_votes_from_voters(&mut self, facts: &Facts, is_manual: bool) {
+    pub(in crate::cluster) fn request_votes_from_voters(&mut self, facts: &Facts, is_manual: bool) {
         let is_over = self.voters.candidate.ballot_ends.is_none_or(|at| facts.now >= at);
         if is_over && self.await_votes(facts, is_manual) {
             return;
@@ -378,6 +385,9 @@ impl Cluster {
         let relies_on_lease = self.voters.candidate.relies_on_lease;
         let has_lost_lease = relies_on_lease && !self.may_write(facts.now);
         if has_lost_lease || !self.has_consent(ballot, |peer| peer == MYSELF) {
+            return;
+        }
+        if !self.has_voter_config() && !self.excludes_rivals(|peer| ballot.consents.contains(&peer)) {
             return;
         }
         let slots = self.owners.slots_of(shard);

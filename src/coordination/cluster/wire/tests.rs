@@ -61,6 +61,7 @@ fn lease_header(rng: &mut Rng) -> LeaseHeader {
         is_eligible,
         has_synced,
         needs_new_epoch,
+        is_candidate: rng.below(2) == 0,
         has_ack_group: rng.below(2) == 0,
         has_slot_data: rng.below(2) == 0,
         is_empty: rng.below(2) == 0,

@@ -11,6 +11,7 @@ mod cases;
 mod epochs;
 mod message_filters;
 mod migrations;
+mod open_votes;
 mod operations;
 mod rejected_commands;
 mod repeated_changes;

@@ -583,6 +583,12 @@ fn three_masters_converge_after_faults_and_admin_commands() {
 
 #[test]
 #[ignore = "slow"]
+fn four_masters_converge_after_faults_and_manual_failovers() {
+    run_random_faults("four_masters_converge_after_faults_and_manual", 4, 1, AdminCommands::Failovers);
+}
+
+#[test]
+#[ignore = "slow"]
 fn two_master_cluster_converges_after_random_faults() {
     run_random_faults("two_master_cluster_converges_after_random_faults", 2, 1, AdminCommands::None);
 }

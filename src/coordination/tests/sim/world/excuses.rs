@@ -89,8 +89,8 @@ impl World {
     pub(super) fn excuse_manual_failover(&mut self, winner: usize) {
         if self.excuses.forcing.remove(&winner).is_some_and(|until| self.now <= until) {
             self.excuse_force();
-        } else if !self.nodes[winner].config.is_active() {
-            // If only masters vote, then as in Redis the old master resumes after its pause unless it knows the result.
+        } else if !self.nodes[winner].config.is_active() && self.nodes[winner].core.nodes().quorum() == 1 {
+            // A master that is the only voter resumes after its pause unless it knows the result, as in Redis.
             self.excuse_briefly(TIMEOUT_MS);
         }
     }
