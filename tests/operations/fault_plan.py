@@ -284,8 +284,9 @@ def plan(
         commands += ["FAILOVER"] * 3
     if setup == "sentinel":
         commands.append("SENTINEL RESET")
+    promise = Promise(durability, is_cluster, bool(features.acks), base.timeout, base.failover_timeout, base.has_fencing)
     settings = episode.Settings(
-        Promise(durability, is_cluster, bool(features.acks), base.timeout, base.failover_timeout, base.has_fencing),
+        replace(promise, is_mixed=bool(old_programs)),
         kinds=[kind for kind in Kind if kind not in excluded],
         commands=commands,
         upgrades=bool(old_programs),

@@ -30,7 +30,7 @@ class Row(Enum):
 
     CLUSTER_MASTER_FAILS = "A master fails with writes that the promoted replica lacks"
     CLUSTER_MASTER_CUT_OFF = "A master is cut off by the network and replaced"
-    CLUSTER_UNANNOUNCED_WINNER = "With three or more masters, an elected replica crashes or is cut off"
+    CLUSTER_MIXED_ELECTION = "An elected replica crashes or is cut off before it announces itself"
     CLUSTER_FORCED_FAILOVER = "You run `CLUSTER FAILOVER FORCE` or `TAKEOVER`"
     CLUSTER_HIDDEN_FAILOVER = "Only the masters vote, and a third master has failed over"
     CLUSTER_MIGRATE_INTERRUPTED = "`MIGRATE` fails after the target has stored a key"

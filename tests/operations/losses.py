@@ -220,8 +220,8 @@ class Loss:
         if is_promoted_later:
             return self._why_promoted_without(node, last_as_replica, first_as_master)
         if self._promise.is_cluster:
-            if self._could_not_announce_itself(node, last_as_replica, first_as_master):
-                return Row.CLUSTER_UNANNOUNCED_WINNER
+            if self._promise.is_mixed and self._could_not_announce_itself(node, last_as_replica, first_as_master):
+                return Row.CLUSTER_MIXED_ELECTION
             return Row.CLUSTER_HIDDEN_FAILOVER if self._may_have_missed_a_failover() else None
         if self._is_fenced():
             return None

@@ -1,5 +1,6 @@
 """Sequences of faults that each test one protection of the servers, and that random faults seldom produce."""
 
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -18,6 +19,8 @@ from .waiting import poll, run_together
 
 # An election takes this long after the failure timeout.
 ELECTION_SECONDS = 4
+# A master pauses its writes for this long in a planned failover.
+PAUSE_SECONDS = 5
 # With this time for an fsync, concurrent writes share a group commit.
 GROUP_COMMIT_SECONDS = 0.005
 
@@ -172,6 +175,21 @@ class TargetedEpisode(Episode):
             self._administer("FAILOVER", master)
             time.sleep(1)
 
+    def cut_off_master_at_its_handover(self, master: Node, replicas: Sequence[Node]) -> None:
+        self._cut_off_at_victory(master, replicas[0])
+
+    def cut_off_winner(self, _master: Node, replicas: Sequence[Node]) -> None:
+        self._cut_off_at_victory(replicas[0], replicas[0])
+
+    def _cut_off_at_victory(self, node: Node, candidate: Node) -> None:
+        """The old master's pause ends before it can learn who has won the planned failover."""
+        request = threading.Timer(0.01, self._administer, ["FAILOVER", candidate])
+        request.start()
+        simulator.await_event([candidate.machine], ["Failover election won"], 0, PAUSE_SECONDS)
+        with self._injector.active(self._cut_off(node)):
+            time.sleep(PAUSE_SECONDS + self._rng.uniform(1, 4))
+        request.join()
+
 
 def trials_for(promise: Promise, *, has_replicas: bool, turn: int) -> list[Trial]:
     """Returns the trials of the seed's protection. Consecutive turns go through the other trials that are possible."""
@@ -193,4 +211,6 @@ def trials_for(promise: Promise, *, has_replicas: bool, turn: int) -> list[Trial
         own = [episode.stall_master if promise.is_cluster and turn % 3 < 2 else episode.fail_over_and_back]
         others = [episode.stop_beside_lagging_replicas, episode.restart_cut_off_master, episode.cut_off_master]
         others += [episode.stop_beside_lagging_replicas, episode.crash_beside_disturbed_replicas, *of_files]
+        if promise.is_cluster:
+            own.append(episode.cut_off_winner if turn % 4 < 3 else episode.cut_off_master_at_its_handover)
     return [*own, others[turn % len(others)]]
