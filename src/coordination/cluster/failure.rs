@@ -56,6 +56,8 @@ pub enum DownReason {
     AwaitingVoterConfig,
     /// No quorum is reachable. Holds the number of reachable masters and the number of all masters.
     Minority(usize, usize),
+    /// Another node of this shard has received votes, and may have won.
+    OpenVote,
     /// The cluster looks healthy again, but this master may not have learned yet that it was replaced.
     Rejoining,
     None,
@@ -84,6 +86,9 @@ impl std::fmt::Display for DownReason {
                  remove them with CLUSTER FORGET",
             ),
             DownReason::Minority(some, all) => write!(f, "only {some} of {all} masters can be reached"),
+            DownReason::OpenVote => {
+                f.write_str("a replica has received votes to replace this master, and the outcome is not known yet")
+            }
             DownReason::Rejoining => f.write_str("this node has just rejoined the cluster and may have been replaced"),
             DownReason::None => f.write_str("nothing is missing"),
         }
@@ -409,7 +414,8 @@ impl Cluster {
         // down.
         let needs_lease = self.nodes.me().owns_slots() && !self.manual_failover.is_paused();
         if needs_lease && self.revalidation_deadline(facts.now).is_none_or(|ends| facts.now >= ends) {
-            return DownReason::Minority(reached, voters.len());
+            let is_outvoted = self.meets_open_vote(facts);
+            return if is_outvoted { DownReason::OpenVote } else { DownReason::Minority(reached, voters.len()) };
         }
         DownReason::None
     }

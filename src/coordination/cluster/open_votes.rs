@@ -149,17 +149,19 @@ impl Cluster {
         undecided + 1 < self.nodes.quorum() || self.rule_disabled(Rule::ReconfirmationExcludesRivals)
     }
 
+    /// Returns true if this master, or one that responds, has an open vote against this master.
+    pub(super) fn meets_open_vote(&self, facts: &Facts) -> bool {
+        let refuses = |(peer, node): (Peer, &Node)| node.needs_new_epoch && self.is_responsive(facts, peer);
+        self.nodes.me().owns_slots()
+            && (self.has_voted_for_rival() || self.nodes.slot_owners().any(refuses) && self.uses_open_votes(MYSELF))
+    }
+
     /// Starts or continues this master's reconfirmation, if a voter has an open vote against it.
     pub(super) fn run_reconfirmation(&mut self, facts: &Facts) {
         if self.pending_claim.is_some() {
             return;
         }
-        let refuses = |(peer, node): (Peer, &Node)| node.needs_new_epoch && self.is_responsive(facts, peer);
-        let is_needed = self.nodes.me().owns_slots()
-            && (self.has_voted_for_rival() || self.nodes.slot_owners().any(refuses) && self.uses_open_votes(MYSELF))
-            && !self.has_released_lease()
-            && !self.is_awaiting_voter_config();
-        if !is_needed {
+        if !self.meets_open_vote(facts) || self.has_released_lease() || self.is_awaiting_voter_config() {
             return self.reset_candidate();
         }
         // An attempt that cannot succeed would only overtake the epochs of other elections.

@@ -179,6 +179,17 @@ fn master_resumes_after_a_lost_election_while_another_master_is_down() {
 }
 
 #[test]
+fn administrator_resumes_a_master_that_cannot_learn_the_outcome() {
+    let (mut world, replica) = (cluster(3, LONG, 1, None), 3);
+    [2, 5].into_iter().for_each(|node| world.kill(node));
+    elect_unheard(&mut world, replica, plan_failover(replica));
+    assert_no_write(&mut world, MASTER, TIMEOUT_MS + 2 * RECOVERY_MS);
+    assert!(world.nodes[MASTER].core.state().reason.to_string().contains("the outcome is not known"));
+    world.apply(MASTER, |core, _| core.bump_epoch()).unwrap();
+    world.until("the master resumes", RECOVERY_MS, |w| w.writes(MASTER));
+}
+
+#[test]
 fn winner_accepts_writes_one_round_trip_after_its_election() {
     for seed in seeds(10) {
         let (mut world, replica) = (cluster(3, TIMEOUT, seed, None), 3);
