@@ -23,6 +23,7 @@ use super::failure::{StallDetector, State};
 use super::gossip::PingState;
 use super::manual_failover::ManualFailover;
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Nodes, Peer};
+use super::open_votes::OpenVote;
 use super::pending_claim::PendingClaim;
 use super::restart_check::RestartCheck;
 use super::slot_migration::Migrations;
@@ -151,6 +152,7 @@ pub struct Cluster {
     pub(super) owners: Owners,
     pub(super) current_epoch: u64,
     pub(super) last_vote_epoch: u64,
+    pub(super) open_votes: Vec<OpenVote>,
     pub(super) state: State,
     pub(super) ping_state: PingState,
     pub(super) election: Election,
@@ -187,6 +189,7 @@ impl Cluster {
             owners: Owners::default(),
             current_epoch: 0,
             last_vote_epoch: 0,
+            open_votes: Vec::new(),
             state: State::default(),
             ping_state: PingState::default(),
             election: Election::default(),
@@ -222,6 +225,9 @@ impl Cluster {
     }
 
     pub(super) fn push_action(&mut self, action: Action) {
+        if let Action::Send(_, message) = &action {
+            self.check_message(message);
+        }
         self.actions.push_back(action);
     }
 
@@ -345,6 +351,7 @@ impl Cluster {
 
     /// Updates the sender's state from the header fields that every message has.
     fn update_sender(&mut self, facts: &Facts, sender: Peer, message: &Message) {
+        debug_assert!(sender != MYSELF && !self.nodes[sender].is_in_handshake(), "only a member changes the state");
         if message.current_epoch > self.current_epoch {
             self.current_epoch = message.current_epoch;
             self.save_later();
@@ -368,6 +375,7 @@ impl Cluster {
             }
             self.save_later();
         }
+        self.close_lost_vote(message);
         self.record_paused_offset(facts, sender, message);
         self.on_lease_header(facts, sender, message);
     }
@@ -392,7 +400,9 @@ impl Cluster {
             }
             Body::VoteRequest if message.current_epoch == 0 => self.on_successor_awaits_disk(facts, sender),
             Body::VoteRequest if self.has_voter_config() => self.on_config_vote_request(facts, sender, message),
-            Body::Vote if self.has_voter_config() => self.on_config_vote(facts, sender, message),
+            Body::Vote if self.has_voter_config() || self.nodes.me().is_master() => {
+                self.on_config_vote(facts, sender, message)
+            }
             Body::VoteRequest => self.on_vote_request(facts, sender, message),
             Body::Vote => self.on_vote(facts, sender, message),
             Body::Voters(reconfig) => self.on_reconfig_message(facts, sender, message, reconfig),
@@ -464,6 +474,7 @@ impl Cluster {
 
     /// Completes a handshake: the node gets its real id and becomes a cluster member.
     fn complete_handshake(&mut self, facts: &Facts, peer: Peer, message: &Message) {
+        debug_assert!(!self.nodes[peer].has_expected_id || self.nodes[peer].id == message.sender);
         self.nodes.rename(peer, message.sender);
         self.store_lease_header(peer, message.lease_header);
         let node = &mut self.nodes[peer];
@@ -515,6 +526,7 @@ impl Cluster {
         self.report_late_master(facts);
         self.check_node_timeouts(facts);
         self.tick_manual_failover(facts);
+        self.close_decided_votes();
         self.tick_pending_claim(facts);
         self.tick_voters(facts);
         self.tick_access(facts);
@@ -525,6 +537,7 @@ impl Cluster {
             self.migrate_to_orphan_if_needed(facts);
         }
         self.update_state(facts);
+        self.check_state(facts);
     }
 
     /// Prepares for a clean shutdown.

@@ -3,7 +3,8 @@
 //! The replica makes its epoch durable, asks its master to pause writes, waits until it has caught up, and starts an
 //! election. A replica whose disk hangs therefore does not disturb its master.
 //!
-//! Invariant: an attempt times out five seconds after that fsync, and a paused master resumes writes after at most ten.
+//! Invariants: an attempt times out five seconds after that fsync. A master's pause ends at most ten seconds after the
+//! replica's request, and the master then writes only under a new lease.
 //!
 //! Counterpart in C Redis: `clusterHandleManualFailover`, `resetManualFailover`.
 //!
@@ -314,6 +315,7 @@ impl Cluster {
     pub(super) fn reset_manual_failover(&mut self, facts: &Facts) {
         if std::mem::take(&mut self.manual_failover).is_paused() {
             self.request_lease(facts);
+            self.require_new_lease(facts);
             self.push_action(Action::ResumeWrites);
         }
     }

@@ -1,9 +1,10 @@
 //! Elections under a voter configuration.
 //!
-//! The candidate is a replica that replaces its master, or a master that needs a new epoch to regain its lease.
+//! The candidate is a replica that replaces its master, or a master that needs a new epoch to regain its lease. Such
+//! a master collects its votes here under the standard quorum too; see `open_votes`.
 //!
-//! Invariants: a voter votes at most once per epoch, and persists the vote before sending it. A voter does not vote on
-//! slots that another node may still write under that voter's grant.
+//! Invariants: a voter votes at most once per epoch, and persists the vote before sending it. Unless the request is
+//! forced, a voter does not vote on slots that another node may still write under that voter's grant.
 //!
 //! Counterpart in C Redis: `clusterHandleSlaveFailover`.
 
@@ -56,6 +57,12 @@ pub(super) struct Candidate {
     /// When this replica was last found ineligible.
     blocked_at: Option<Millis>,
     logged_blocker: Option<&'static str>,
+}
+
+impl Candidate {
+    pub fn has_ballot(&self) -> bool {
+        self.ballot.is_some()
+    }
 }
 
 impl Cluster {
@@ -169,7 +176,7 @@ impl Cluster {
         self.voters.config.all().filter_map(|voter| self.peer_of(voter)).any(refuses)
     }
 
-    fn request_votes_from_voters(&mut self, facts: &Facts, is_manual: bool) {
+    pub(in crate::cluster) fn request_votes_from_voters(&mut self, facts: &Facts, is_manual: bool) {
         let is_over = self.voters.candidate.ballot_ends.is_none_or(|at| facts.now >= at);
         if is_over && self.await_votes(facts, is_manual) {
             return;
@@ -237,6 +244,14 @@ impl Cluster {
             return self.log(Level::Debug, text);
         }
         let request_time = message.lease_header.map_or(0, |header| header.request_time);
+        let is_in_force = |grant: &Grant| {
+            facts.now.since(grant.at) <= self.settings.node_timeout && grant.slots.intersects(&message.slots)
+        };
+        let may_write =
+            |(peer, node): (Peer, &Node)| peer != candidate && node.grant_given.as_ref().is_some_and(is_in_force);
+        debug_assert!(
+            message.is_forced || !self.nodes.iter().any(may_write) || self.rule_disabled(Rule::VoteWaitsForGrants)
+        );
         self.vote(facts, candidate, message.current_epoch, &message.slots, request_time);
         let text = format!(
             "Failover auth granted to {} for epoch {}",
@@ -251,6 +266,7 @@ impl Cluster {
     }
 
     fn vote(&mut self, facts: &Facts, candidate: Peer, epoch: u64, slots: &SlotSet, request_time: u64) {
+        debug_assert!(epoch > self.last_vote_epoch || self.rule_disabled(Rule::OneVoteInAnEpoch));
         self.last_vote_epoch = epoch;
         let id = self.nodes[candidate].id;
         self.remember_vote(epoch, slots, Some((facts.now, id)));
@@ -369,6 +385,9 @@ impl Cluster {
         let relies_on_lease = self.voters.candidate.relies_on_lease;
         let has_lost_lease = relies_on_lease && !self.may_write(facts.now);
         if has_lost_lease || !self.has_consent(ballot, |peer| peer == MYSELF) {
+            return;
+        }
+        if !self.has_voter_config() && !self.excludes_rivals(|peer| ballot.consents.contains(&peer)) {
             return;
         }
         let slots = self.owners.slots_of(shard);
