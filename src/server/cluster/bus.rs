@@ -18,6 +18,7 @@ use redstart_os::net::{Listener, Stream};
 use redstart_store::config::{Config, MasterAddr};
 
 use crate::cluster::keys::slots_to_keep;
+use crate::cluster::save::FileState;
 use crate::cluster::{ClusterNode, Incoming, secret, slot_migration};
 use crate::exec::execution_unit::Deferred;
 use crate::exec::pause::{PausePurpose, PauseScope};
@@ -64,15 +65,15 @@ impl ClusterNode {
     pub(crate) fn listener_count(&self) -> usize {
         self.listeners.len()
     }
+}
 
-    /// Queues a message until nodes.conf is written. A broadcast PONG replaces an earlier one to the same peers.
-    fn hold_back(&mut self, to: To, message: Box<Message>) {
-        let is_broadcast = |to: &To, message: &Message| matches!((to, &message.body), (To::Peers(_), Body::Pong(_)));
-        if is_broadcast(&to, &message) {
-            self.held_back.retain(|(before, queued)| *before != to || !is_broadcast(before, queued));
-        }
-        self.held_back.push((to, message));
+/// Queues a message until nodes.conf is written. A broadcast PONG replaces an earlier one to the same peers.
+fn hold_back(held_back: &mut Vec<(To, Box<Message>)>, to: To, message: Box<Message>) {
+    let is_broadcast = |to: &To, message: &Message| matches!((to, &message.body), (To::Peers(_), Body::Pong(_)));
+    if is_broadcast(&to, &message) {
+        held_back.retain(|(before, queued)| *before != to || !is_broadcast(before, queued));
     }
+    held_back.push((to, message));
 }
 
 /// Returns the address to which a replica connects. `tls-replication` selects the port, whether or not the bus uses
@@ -265,7 +266,7 @@ impl Server {
         }
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return false };
-        if node.waits_for_disk || [DROP_ALL, message.body.kind().index() as i64].contains(&node.drop_filter) {
+        if node.waits_for_disk() || [DROP_ALL, message.body.kind().index() as i64].contains(&node.drop_filter) {
             return true;
         }
         if !is_outside_unit && matches!(message.body, Body::ManualFailover) {
@@ -313,7 +314,7 @@ impl Server {
 
     /// Executes the I/O actions that the cluster state machine has queued.
     pub fn run_cluster_actions(&mut self) {
-        if self.cluster.as_ref().is_some_and(|node| node.waits_for_disk) {
+        if self.cluster.as_ref().is_some_and(|node| node.waits_for_disk()) {
             return;
         }
         loop {
@@ -329,9 +330,11 @@ impl Server {
                 Action::ConnectByName(peer) => self.connect_node(peer, Destination::Hostname),
                 Action::ProbeHostname(peer) => self.connect_node(peer, Destination::HostnameProbe),
                 Action::Disconnect(peer) => node.close_outgoing(&mut self.net, &mut self.links, peer),
-                Action::Send(to, message) if node.is_config_dirty => node.hold_back(to, message),
-                Action::Send(to, message) => self.send_message(&to, &message),
-                Action::SaveConfig { sync: false } => node.is_config_dirty = true,
+                Action::Send(to, message) => match &mut node.file_state {
+                    FileState::Outdated { held_back } => hold_back(held_back, to, message),
+                    FileState::Current => self.send_message(&to, &message),
+                },
+                Action::SaveConfig { sync: false } => node.file_state.mark_outdated(),
                 Action::SaveConfig { sync: true } | Action::BeginSync => {
                     let saved = match action {
                         Action::BeginSync => self.begin_cluster_sync(),

@@ -152,7 +152,7 @@ fn ensure_persisted(srv: &mut Server, call: &Call<'_>) -> CmdResult {
 
 fn check_disk(srv: &Server) -> CmdResult {
     match &srv.cluster {
-        Some(node) if node.waits_for_disk => Err(CmdError::text(format!(
+        Some(node) if node.waits_for_disk() => Err(CmdError::text(format!(
             "ERR {} can't be written. This node sends no cluster bus messages until the write succeeds; see \
              its log for the reason.",
             srv.config.cluster_config_file

@@ -29,7 +29,7 @@ impl super::ClusterNode {
     /// Returns true if `cluster_state` is `ok`. As in request routing, the cluster also counts as down while nodes.conf
     /// cannot be written. It also counts as down on a master whose group cannot hold an election.
     pub fn is_state_ok(&self) -> bool {
-        self.core.state().is_ok && !self.waits_for_disk && !self.core.is_group_election_blocked()
+        self.core.state().is_ok && !self.waits_for_disk() && !self.core.is_group_election_blocked()
     }
 }
 

@@ -41,9 +41,7 @@ use redstart_coordination::cluster::data::LoadedFiles;
 use redstart_coordination::cluster::nodes::Link;
 use redstart_coordination::cluster::voters::Policy;
 use redstart_coordination::cluster::wire::Kind;
-use redstart_coordination::cluster::{
-    Address, ClientAddress, Cluster, Facts, Host, Message, NodeId, Peer, Settings, To,
-};
+use redstart_coordination::cluster::{Address, ClientAddress, Cluster, Facts, Host, NodeId, Peer, Settings};
 use redstart_os::net::Listener;
 use redstart_os::sys::clock::monotonic_ns;
 use redstart_store::call::ClientRef;
@@ -76,16 +74,8 @@ pub struct ClusterNode {
     /// The number of links closed for exceeding `cluster-link-sendbuf-limit`.
     over_limit: u64,
     next_tick_us: u64,
-    /// True if a required write of nodes.conf has failed. The cluster state machine receives no messages or timer ticks
-    /// until a write succeeds.
-    waits_for_disk: bool,
-    /// True if the running sync began after the last failure, so that its success ends that failure.
-    is_retrying: bool,
-    /// True if nodes.conf has unsaved changes. Outgoing bus messages wait in `held_back` until it is written.
-    is_config_dirty: bool,
-    held_back: Vec<(To, Box<Message>)>,
-    /// The error of the last write or sync that failed, until a later state is durable.
-    save_error: Option<String>,
+    save_state: save::SaveState,
+    file_state: save::FileState,
     /// Clients whose admin commands were executed in this event loop iteration, and whose replies depend on the pending
     /// write of nodes.conf.
     admin_clients: Vec<ClientRef>,
@@ -231,11 +221,8 @@ impl Server {
             received: [0; Kind::COUNT],
             over_limit: 0,
             next_tick_us: 0,
-            waits_for_disk: false,
-            is_retrying: false,
-            is_config_dirty: false,
-            held_back: Vec::new(),
-            save_error: None,
+            save_state: Default::default(),
+            file_state: Default::default(),
             admin_clients: Vec::new(),
             dropping: None,
             transfers: slot_migration::Transfers::default(),
@@ -366,7 +353,7 @@ impl Server {
         if let Some(node) = &mut self.cluster {
             node.next_tick_us = now_us + TICK_US;
             node.limit_handshakes(&mut self.net, &mut self.links, now_us);
-            if node.waits_for_disk {
+            if node.waits_for_disk() {
                 return;
             }
             if self.config.cluster_announce_bus_port == 0 {

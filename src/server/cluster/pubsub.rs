@@ -16,7 +16,7 @@ impl Server {
     pub fn publish_to_cluster(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) {
         let facts = self.cluster_facts();
         // The bus is suspended while nodes.conf cannot be written. Drop the message instead of delivering it late.
-        let Some(node) = self.cluster.as_mut().filter(|node| !node.waits_for_disk) else { return };
+        let Some(node) = self.cluster.as_mut().filter(|node| !node.waits_for_disk()) else { return };
         node.core.publish(&facts, is_sharded, channel, message);
         self.run_cluster_actions();
     }

@@ -99,7 +99,7 @@ impl ClusterNode {
     /// Returns true if the cluster is up and this node has no slot in the migrating or importing state.
     fn is_stable(&self) -> bool {
         let owners = self.core.owners();
-        self.core.state().is_ok && !self.waits_for_disk && owners.migrating.is_empty() && owners.importing.is_empty()
+        self.core.state().is_ok && !self.waits_for_disk() && owners.migrating.is_empty() && owners.importing.is_empty()
     }
 }
 
@@ -285,7 +285,8 @@ impl Server {
         // Do not reject a write during these two pauses: it is postponed, and routed again when the pause ends.
         let is_held = self.pause.is_on_for(PausePurpose::Majority) || self.pause.is_on_for(PausePurpose::Failover);
         let may_write = is_held || node.core.may_write(self.clock.mono_ms());
-        let is_up = node.core.state().is_ok && !node.waits_for_disk && (owner != MYSELF || !route.writes || may_write);
+        let is_up =
+            node.core.state().is_ok && !node.waits_for_disk() && (owner != MYSELF || !route.writes || may_write);
         match () {
             () if is_up => Ok(()),
             () if route.is_channel && self.config.cluster_allow_pubsubshard_when_down => Ok(()),

@@ -12,9 +12,11 @@
 use std::io;
 
 use redstart_base::errors::reason;
+use redstart_coordination::cluster::{Message, To};
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::call::ClientRef;
 
+use super::ClusterNode;
 use crate::Server;
 
 /// What happens if a write or a sync fails. The next cluster timer tick retries it in both modes.
@@ -26,12 +28,87 @@ enum SaveMode {
     Required,
 }
 
+/// Whether saving the cluster state works.
+#[derive(Debug, Default)]
+pub(super) enum SaveState {
+    #[default]
+    Working,
+    /// A write or sync has failed. A sync that is still running began before that, so its success proves nothing.
+    Failed(Failure),
+    /// The running sync began after the last failure, so its success ends that failure.
+    Retrying(Failure),
+}
+
+#[derive(Debug)]
+pub(super) struct Failure {
+    /// The latest error.
+    error: String,
+    /// `Required` if any required save has failed since saving last worked.
+    mode: SaveMode,
+}
+
+impl SaveState {
+    #[inline]
+    fn failure(&self) -> Option<&Failure> {
+        match self {
+            SaveState::Working => None,
+            SaveState::Failed(failure) | SaveState::Retrying(failure) => Some(failure),
+        }
+    }
+
+    fn on_sync_begun(&mut self) {
+        *self = match std::mem::take(self) {
+            SaveState::Failed(failure) => SaveState::Retrying(failure),
+            state => state,
+        };
+    }
+
+    /// Returns the failure that the sync has ended.
+    fn on_sync_succeeded(&mut self) -> Option<Failure> {
+        match std::mem::take(self) {
+            SaveState::Retrying(failure) => return Some(failure),
+            state => *self = state,
+        }
+        None
+    }
+}
+
+/// Whether nodes.conf has the cluster state.
+#[derive(Default)]
+pub(super) enum FileState {
+    #[default]
+    Current,
+    /// The state has changed since the last write. These bus messages wait for the next one.
+    Outdated { held_back: Vec<(To, Box<Message>)> },
+}
+
+impl FileState {
+    #[inline]
+    pub fn is_outdated(&self) -> bool {
+        matches!(self, FileState::Outdated { .. })
+    }
+
+    pub fn mark_outdated(&mut self) {
+        if !self.is_outdated() {
+            *self = FileState::Outdated { held_back: Vec::new() };
+        }
+    }
+}
+
+impl ClusterNode {
+    /// Returns true if a required save has failed. The cluster state machine then receives no messages or timer ticks.
+    #[inline]
+    pub(super) fn waits_for_disk(&self) -> bool {
+        self.save_state.failure().is_some_and(|failure| failure.mode == SaveMode::Required)
+    }
+}
+
 impl Server {
     /// Writes pending changes to nodes.conf before replies and bus messages announce them. All changes of one event
     /// loop iteration share one write, because resharding tools pipeline many commands.
     #[inline]
     pub(crate) fn flush_cluster_config(&mut self) {
-        if self.cluster.as_ref().is_some_and(|node| node.is_config_dirty || !node.admin_clients.is_empty()) {
+        if self.cluster.as_ref().is_some_and(|node| node.file_state.is_outdated() || !node.admin_clients.is_empty()) {
             self.write_pending_cluster_config();
         }
     }
@@ -39,7 +116,7 @@ impl Server {
     fn write_pending_cluster_config(&mut self) {
         let Some(node) = &mut self.cluster else { return };
         let admin_clients = std::mem::take(&mut node.admin_clients);
-        if !node.is_config_dirty || node.waits_for_disk {
+        if !node.file_state.is_outdated() || node.waits_for_disk() {
             return;
         }
         let mode = if admin_clients.is_empty() { SaveMode::BestEffort } else { SaveMode::Required };
@@ -58,7 +135,7 @@ impl Server {
     /// so that it can report a disk error. Later commands share one write.
     pub(super) fn persist_cluster_command(&mut self, client: ClientRef) {
         let Some(node) = &self.cluster else { return };
-        if !node.is_config_dirty && node.save_error.is_none() || node.waits_for_disk {
+        if !node.file_state.is_outdated() && node.save_state.failure().is_none() || node.waits_for_disk() {
             return;
         }
         if (!node.admin_clients.is_empty() || self.write_cluster_config(SaveMode::Required).is_ok())
@@ -73,9 +150,8 @@ impl Server {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
         let written = node.file.write(&node.core, &facts).map_err(|error| self.on_cluster_save_failed(&error, mode));
-        if let Some(node) = self.cluster.as_mut().filter(|node| !node.waits_for_disk) {
-            node.is_config_dirty = false;
-            self.send_held_back_messages();
+        if self.cluster.as_ref().is_some_and(|node| !node.waits_for_disk()) {
+            self.mark_cluster_config_current();
         }
         written
     }
@@ -86,7 +162,7 @@ impl Server {
         self.cluster.iter_mut().for_each(|node| node.file.abandon_sync());
         self.write_cluster_config(SaveMode::Required)?;
         if let Some(node) = &mut self.cluster {
-            node.is_retrying = node.save_error.is_some();
+            node.save_state.on_sync_begun();
             node.file.begin_sync(Some(node.core.voters_text()));
         }
         Ok(())
@@ -104,17 +180,17 @@ impl Server {
     /// Repeats a save that has failed, and begins to sync the latest write. Called at each cluster tick.
     pub(super) fn tick_cluster_save(&mut self) {
         let Some(node) = self.cluster.as_ref().filter(|node| !node.file.is_syncing()) else { return };
-        if node.waits_for_disk {
+        if node.waits_for_disk() {
             // The error has been logged.
             let _ = self.begin_cluster_sync();
             return;
         }
         // After a failed fsync, only a new file can become durable.
-        let is_retry = node.save_error.is_some();
+        let is_retry = node.save_state.failure().is_some();
         if (!is_retry || self.write_cluster_config(SaveMode::BestEffort).is_ok())
             && let Some(node) = &mut self.cluster
         {
-            node.is_retrying = is_retry;
+            node.save_state.on_sync_begun();
             node.file.begin_sync(None);
         }
     }
@@ -135,13 +211,11 @@ impl Server {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
         node.core.on_synced(&facts);
-        if std::mem::take(&mut node.is_retrying) {
+        if let Some(failure) = node.save_state.on_sync_succeeded() {
             log::info!("Writing {} succeeded after earlier failures.", self.config.cluster_config_file);
-            node.save_error = None;
             // The retry has written the changes for which any messages were held back.
-            if std::mem::take(&mut node.waits_for_disk) {
-                node.is_config_dirty = false;
-                self.send_held_back_messages();
+            if failure.mode == SaveMode::Required {
+                self.mark_cluster_config_current();
             }
         }
         Ok(())
@@ -151,23 +225,29 @@ impl Server {
     fn on_cluster_save_failed(&mut self, error: &io::Error, mode: SaveMode) -> String {
         let why = reason(error);
         let Some(node) = &mut self.cluster else { return why };
-        let must_suspend = mode == SaveMode::Required && !node.waits_for_disk;
-        node.waits_for_disk |= must_suspend;
-        node.is_retrying = false;
+        let mode = if node.waits_for_disk() { SaveMode::Required } else { mode };
+        let before = std::mem::replace(&mut node.save_state, SaveState::Failed(Failure { error: why.clone(), mode }));
         // Each tick retries the save, so a repeated error is not logged.
-        if node.save_error.replace(why.clone()).as_ref() != Some(&why) || must_suspend {
-            let consequence = match node.waits_for_disk {
-                true => "This node sends no cluster bus messages until the write succeeds.",
-                false => "The write will be retried.",
+        if before.failure().is_none_or(|before| before.error != why || before.mode != mode) {
+            let consequence = match mode {
+                SaveMode::Required => "This node sends no cluster bus messages until the write succeeds.",
+                SaveMode::BestEffort => "The write will be retried.",
             };
             log::warn!("Writing {} failed: {why}. {consequence}", self.config.cluster_config_file);
         }
         why
     }
 
+    fn mark_cluster_config_current(&mut self) {
+        self.send_held_back_messages();
+        self.cluster.iter_mut().for_each(|node| node.file_state = FileState::Current);
+    }
+
     pub(super) fn send_held_back_messages(&mut self) {
-        let Some(node) = &mut self.cluster else { return };
-        for (to, message) in std::mem::take(&mut node.held_back) {
+        let Some(FileState::Outdated { held_back }) = self.cluster.as_mut().map(|node| &mut node.file_state) else {
+            return;
+        };
+        for (to, message) in std::mem::take(held_back) {
             self.send_message(&to, &message);
         }
     }

@@ -168,7 +168,7 @@ pub(super) fn report(srv: &mut Server, name: JobName, progress: &mut Progress) {
     }
     let Some(incoming) = all(srv).find(|incoming| incoming.name == name) else { return };
     progress.received = srv.clients.get(incoming.client.index).map_or(0, |client| client.received);
-    progress.is_frozen = srv.pause.freezes_dataset() || srv.cluster.iter().any(|node| node.waits_for_disk);
+    progress.is_frozen = srv.pause.freezes_dataset() || srv.cluster.iter().any(|node| node.waits_for_disk());
     let is_dropping =
         srv.cluster.iter().flat_map(|node| &node.dropping).any(|lost| lost.slots.intersects(&incoming.slots));
     progress.is_prepared = !is_dropping && srv.replication.slot_records.has(name.as_bytes());
