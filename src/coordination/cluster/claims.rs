@@ -336,6 +336,7 @@ impl Cluster {
             taken_over += usize::from(owner == Some(shard));
             changed_owners.extend(owner);
             if owner == Some(MYSELF) {
+                debug_assert!(Some(epoch) > self.pending_epoch(), "a restart would take the slot back");
                 lost.insert(slot);
             }
             self.owners.migrating.remove(&slot);

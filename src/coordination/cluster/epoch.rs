@@ -5,8 +5,8 @@
 //! and epoch collisions use `new_epoch` without a ballot, as in Redis.
 //!
 //! Invariants: a node asks for consent only in an epoch that it has opened, and never uses a lower epoch than one in
-//! which it has received consent. A master's config epoch never decreases, and rises without a vote or an admin command
-//! only while no replica can be replacing that master.
+//! which it has received consent. Only CLUSTER RESET HARD lowers a master's config epoch. The epoch rises without a vote
+//! or an admin command only while no replica can be replacing that master.
 //!
 //! Counterpart in C Redis: `failover_auth_epoch`, `clusterBumpConfigEpochWithoutConsensus`.
 
@@ -97,6 +97,7 @@ impl Cluster {
     pub(super) fn open_ballot(&mut self, facts: &Facts, step: u64) -> Ballot {
         self.push_action(Action::SaveConfig { sync: false });
         let epoch = self.new_epoch(step);
+        debug_assert!(epoch > self.highest_config_epoch());
         let (now, config_version) = (facts.now, self.voters.config.version);
         Ballot { epoch, opened_at: now, requested_at: now, config_version, consents: BTreeSet::new() }
     }
@@ -135,6 +136,7 @@ impl Cluster {
 
     /// Returns true if the nodes that have consented form a quorum together with those that satisfy `is_assumed`.
     pub(super) fn has_consent(&self, ballot: &Ballot, is_assumed: impl Fn(Peer) -> bool) -> bool {
+        debug_assert!(ballot.epoch <= self.current_epoch, "the ballot's epoch has not been opened");
         if self.has_voter_config() {
             return self.is_quorum_of(&self.voters.config, &ballot.consents, is_assumed);
         }

@@ -54,6 +54,7 @@ impl Cluster {
                 kept.insert(slot);
             }
         }
+        debug_assert!(!outdated.intersects(&self.owners.slots_of(MYSELF)), "this node still serves these keys");
         if !outdated.is_empty() {
             self.push_action(Action::DropKeys(outdated));
         }

@@ -63,6 +63,7 @@ impl Cluster {
         else {
             return;
         };
+        debug_assert!(self.nodes.me().is_master(), "a demotion cancels the claim");
         if claim.is_elected {
             self.use_votes_as_grants();
         }

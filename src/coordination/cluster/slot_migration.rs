@@ -5,7 +5,7 @@
 //! [`Progress`]. `docs/internals/slot-migration.md` describes the protocol.
 //!
 //! Invariants: the source accepts no write to the slots while the target may claim them. The target accepts none
-//! until the source has released them. Slots change their owner only in [`Cluster::poll_migration`] or, with
+//! until the source has released them. The target takes the slots only in [`Cluster::poll_migration`] or, with
 //! `min-replicas-to-ack`, in [`Cluster::advance_group`].
 //!
 //! Counterpart in Valkey: the state machines of `cluster_migrateslots.c`.
@@ -34,6 +34,7 @@ const CLAIM_MS: i64 = 1_500;
 /// The source waits this long for the claim after its grant, which is later than the target's request. The difference
 /// to `CLAIM_MS` covers clock drift. Valkey also stays paused for at least this long.
 const GRANT_MS: i64 = 2_000;
+const _: () = assert!(CLAIM_MS < GRANT_MS);
 const ACK_INTERVAL_MS: i64 = 1_000;
 /// The interval between pings to the other node while the outcome of a handover is unknown.
 const PING_INTERVAL_MS: i64 = 100;
@@ -230,6 +231,9 @@ impl Job {
     }
 
     fn enter(&mut self, facts: &Facts, state: State) {
+        debug_assert!(state != State::Granted || self.state == State::Paused, "a grant without a pause");
+        let stays_paused = matches!(state, State::Granted | State::Claimed | State::Finished(_));
+        debug_assert!(stays_paused || !self.is_pausing(), "writes resume before the handover has ended");
         if matches!(self.state, State::Paused | State::Granted) {
             self.pause_ms += facts.now.since(self.since);
         }
@@ -240,6 +244,10 @@ impl Job {
     pub fn is_importing(&self) -> bool {
         !self.is_export
             && !matches!(self.state, State::Requested | State::Claimed | State::OnMaster | State::Finished(_))
+    }
+
+    fn is_pausing(&self) -> bool {
+        matches!(self.state, State::Paused | State::Granted | State::Claimed)
     }
 
     /// Returns true if this node alone can still end the job without moving the slots.
@@ -312,7 +320,7 @@ impl Migrations {
 
     /// Returns the jobs whose slots must accept no writes. The driver must enforce this before the next command.
     pub fn pausing(&self) -> impl Iterator<Item = &Job> {
-        self.active.iter().filter(|job| matches!(job.state, State::Paused | State::Granted | State::Claimed))
+        self.active.iter().filter(|job| job.is_pausing())
     }
 
     pub fn record_cow_size(&mut self, name: JobName, bytes: u64) {

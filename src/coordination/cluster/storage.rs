@@ -100,6 +100,7 @@ impl Cluster {
     pub fn on_synced(&mut self, facts: &Facts) {
         let Some(sync) = self.storage.running.take() else { return };
         let was_durable = std::mem::replace(&mut self.storage.durable, sync.sequence);
+        debug_assert!(was_durable < sync.sequence && sync.sequence <= self.storage.newest);
         self.storage.durable_epoch = sync.epoch;
         if sync.has_timed_out {
             self.log(Level::Notice, "The fsync of the cluster state has completed.");
@@ -107,6 +108,7 @@ impl Cluster {
         for (sequence, answer) in std::mem::take(&mut self.storage.answers) {
             self.send_when_durable(facts, sequence, answer);
         }
+        debug_assert!(self.storage.answers.iter().all(|(sequence, _)| !self.storage.is_durable(*sequence)));
         self.apply_durable_claim(facts);
         self.advance_change(facts);
         if self.promotion > was_durable {
@@ -126,6 +128,7 @@ impl Cluster {
             return;
         }
         let Some(peer) = self.nodes.find(answer.to).filter(|_| !self.is_bus_suspended(facts)) else { return };
+        debug_assert!(self.storage.is_durable(sequence) || self.rule_disabled(Rule::AnswerOnDiskFirst));
         let mut message = self.message(facts, answer.body);
         message.current_epoch = answer.epoch;
         if let (Some(header), Some(request_time)) = (&mut message.lease_header, answer.lease_from) {

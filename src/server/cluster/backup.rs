@@ -28,6 +28,8 @@ pub(super) struct Backups {
     newer: PathBuf,
     /// The number of the newer backup.
     number: u64,
+    /// True if the older backup has been replaced since the last `on_durable`.
+    is_replaced: bool,
 }
 
 /// Returns the number of a backup and its text without that number, or `None` if the backup is missing or incomplete.
@@ -54,7 +56,7 @@ impl Backups {
         found.sort();
         let [(_, older), (contents, newer)] = found;
         let (number, text) = contents.unzip();
-        (Backups { older, newer, number: number.unwrap_or(0) }, text)
+        (Backups { older, newer, number: number.unwrap_or(0), is_replaced: false }, text)
     }
 
     pub fn newer_path(&self) -> &Path {
@@ -83,15 +85,18 @@ impl Backups {
     }
 
     /// Replaces the older backup. The caller fsyncs the returned file and its directory, and then calls `on_durable`.
-    pub fn write(&self, text: &str) -> io::Result<File> {
+    pub fn write(&mut self, text: &str) -> io::Result<File> {
         // An overwritten file could mix two versions after a power failure, whereas a new one is visibly incomplete.
         let _ = std::fs::remove_file(&self.older);
         let mut file = files::create_new(&self.older, MODE)?;
         file.write_all(format!("{}{NUMBER_VARIABLE}{}\n", text.trim_end(), self.number.wrapping_add(1)).as_bytes())?;
+        self.is_replaced = true;
         Ok(file)
     }
 
     pub fn on_durable(&mut self) {
+        debug_assert!(self.is_replaced, "the next write would replace the only durable backup");
+        self.is_replaced = false;
         std::mem::swap(&mut self.older, &mut self.newer);
         self.number = self.number.wrapping_add(1);
     }

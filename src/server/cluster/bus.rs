@@ -1,8 +1,10 @@
 //! The cluster bus: connections, message I/O, and execution of the core's actions.
 //!
-//! Invariants: all pending actions are executed, in order, before the core receives the next message. Only actions that
-//! change the dataset or the role are deferred while an execution unit is open. A message that depends on nodes.conf is
-//! not sent until the file is written. If the write fails, the node sends nothing, and may be failed over.
+//! The actions are executed in order after each input. Only those that change the dataset or the role are deferred while
+//! an execution unit is open. A message that depends on nodes.conf is not sent until the file is written. If a required
+//! write fails, the remaining actions wait, and the node may be failed over.
+//!
+//! Invariant: the core receives no message while the node waits for its disk.
 //!
 //! Counterpart in C Redis: `clusterReadHandler`, `clusterLinkConnectHandler`, `clusterBeforeSleep`.
 
@@ -298,6 +300,7 @@ impl Server {
         }
         node.end_plain_links_if_closed(&mut self.links);
         node.received[message.body.kind().index()] += 1;
+        debug_assert!(!node.waits_for_disk());
         node.core.on_message(&facts, via, message);
         node.confirm_sender(is_tls, key, via, message);
         // The outgoing link may have been opened before the sender had a key.
@@ -401,6 +404,8 @@ impl Server {
         let Some(node) = &self.cluster else { return };
         let Some(other) = node.core.nodes().get(peer) else { return };
         let tls = node.secret.connector(&self.config, &self.tls, other, is_paired);
+        let is_protected = tls.as_ref().is_some_and(|connector| !connector.is_optional);
+        debug_assert!(is_protected || node.secret.required_acceptor().is_none(), "a plain link in protected mode");
         let (Some(link), Some(node)) = (self.open_bus_link(peer, destination, tls), &mut self.cluster) else { return };
         if matches!(destination, Destination::HostnameProbe) {
             node.probes.add(&mut self.net, &mut self.links, peer, link);

@@ -67,8 +67,10 @@ impl Server {
         }
         self.exec.open_unit(&mut self.clock);
         let saved = self.exec.save_state();
+        let before = (self.replication.is_replica(), self.ks.total_keys());
         self.serve_link_events(at_most);
         self.tick_cluster();
+        debug_assert_eq!((self.replication.is_replica(), self.ks.total_keys()), before);
         self.exec.restore_state(saved);
         self.exec.close_unit(&mut self.clock);
     }

@@ -2,8 +2,8 @@
 //!
 //! `load` reads the files at the start, `sync` makes a write durable, and `edits` handles changes by other programs.
 //!
-//! Invariant: the file under the configured name is always locked by the node that writes it. Redis 7.0 locks the same
-//! file, so two nodes never share one.
+//! Each version is locked before it gets the configured name. Redis 7.0 locks the same file, so two nodes do not share
+//! one. If the lock fails, as on a file system without locks, the node continues without it.
 //!
 //! Counterpart in C Redis: `clusterSaveConfig`.
 

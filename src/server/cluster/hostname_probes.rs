@@ -34,6 +34,7 @@ impl HostnameProbes {
             links.close(net, newest);
         }
         probes.push(link);
+        debug_assert!(probes.len() <= MAX_PROBES_PER_NODE);
     }
 
     /// Removes a probe that has connected or failed. Returns false if the link is not a probe.

@@ -79,6 +79,7 @@ impl Server {
         line("cluster_voters_reachable", reachable as u64);
         line("cluster_failover_possible", u64::from(core.failover_blocker(&facts).is_none()));
         line("cluster_masters_without_replicas", count_masters_without_replicas(nodes) as u64);
+        debug_assert!(text.lines().all(|line| line.matches(':').count() == 1 && !line.contains(' ')));
         format!("cluster_state:{}\r\n{text}", if node.is_state_ok() { "ok" } else { "fail" })
     }
 }

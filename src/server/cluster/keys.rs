@@ -1,7 +1,7 @@
 //! Keys by slot: counting and listing them, deleting the keys of lost slots, and redirecting blocked clients.
 //!
-//! Invariants: keys that are being deleted are never in a slot that this node owns. They are all deleted before their
-//! slot is assigned to this node again.
+//! Invariant: if this node owns or imports a lost slot again, its old keys are all deleted when that change is handled,
+//! at the end of the running execution unit.
 //!
 //! Counterpart in C Redis: `countKeysInSlot`, `getKeysInSlot`, `delKeysInSlot`, `clusterRedirectBlockedClientIfNeeded`.
 
@@ -84,10 +84,15 @@ impl Server {
     }
 
     fn is_dropped(&self, slot: Slot) -> bool {
-        let Some(node) = &self.cluster else { return false };
+        if self.cluster.is_none() {
+            return false;
+        }
         let is_lost_by_master = self.replication.is_replica() && self.replication.slot_records.is_lost(slot);
-        node.dropping.as_ref().is_some_and(|dropping| dropping.slots.has(slot))
-            || is_lost_by_master && self.ks.dbs()[0].entries.is_slot_hidden(slot.index())
+        self.is_dropping(slot) || is_lost_by_master && self.ks.dbs()[0].entries.is_slot_hidden(slot.index())
+    }
+
+    fn is_dropping(&self, slot: Slot) -> bool {
+        self.cluster.iter().flat_map(|node| &node.dropping).any(|dropping| dropping.slots.has(slot))
     }
 
     /// Schedules the keys of these slots for deletion in later event loop iterations.
@@ -183,6 +188,7 @@ impl Server {
         for slot in back {
             while self.drop_keys_in_slot(slot, KEYS_PER_BATCH) > 0 {}
             self.finish_dropping_slot(slot);
+            debug_assert!(self.ks.count_in_slot(slot) == 0 && !self.is_dropping(slot));
         }
     }
 

@@ -3,7 +3,7 @@
 //! This module holds the state (`ClusterNode`) and handles startup, ticks and write leases. `bus` carries messages and
 //! executes the core's actions, and `save`, `file` and `backup` maintain nodes.conf.
 //!
-//! Invariant: a server has a `ClusterNode` if and only if `cluster-enabled` is set.
+//! Invariant: a server has a `ClusterNode` if and only if `cluster-enabled` is set and it is not a sentinel.
 //!
 //! Counterpart in C Redis: `clusterInit`.
 

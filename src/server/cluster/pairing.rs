@@ -231,7 +231,13 @@ impl Server {
         reason.into_iter().for_each(|reason| node.log_failed_handshake(end, reason, now_us));
         match (end, destination) {
             (BusLink::Incoming(number), _) => _ = node.incoming.remove(&number),
-            (BusLink::Outgoing(peer), Some(destination)) => self.link_to_node(peer, destination, outcome.is_ok()),
+            (BusLink::Outgoing(peer), Some(destination)) => {
+                self.link_to_node(peer, destination, outcome.is_ok());
+                let lacks_link =
+                    |node: &ClusterNode| node.core.nodes().get(peer).is_some() && !node.outgoing.contains_key(&peer);
+                let is_probe = matches!(destination, Destination::HostnameProbe);
+                debug_assert!(is_probe || !self.cluster.as_deref().is_some_and(lacks_link));
+            }
             (BusLink::Outgoing(peer), None) if outcome.is_ok() => self.replace_plain_link(peer),
             (BusLink::Outgoing(_), None) => {}
         }

@@ -2,7 +2,7 @@
 //!
 //! Forwards published messages to other nodes, and unsubscribes clients from shard channels whose slot has moved.
 //!
-//! Invariant: a client receives the `sunsubscribe` message before any later reply.
+//! Invariant: the `sunsubscribe` message is queued between execution units, so it precedes any later reply.
 //!
 //! Counterpart in C Redis: `clusterPropagatePublish`, `removeChannelsInSlot`.
 
@@ -23,6 +23,7 @@ impl Server {
 
     /// Unsubscribes and notifies the subscribers of shard channels that this shard no longer owns.
     pub(super) fn leave_lost_channels(&mut self) {
+        debug_assert!(!self.exec.units.is_open());
         let Some(node) = &self.cluster else { return };
         let own = Some(node.core.shard_master());
         let is_lost = |name: &&[u8]| node.core.owners().of(Slot::of(name)) != own;

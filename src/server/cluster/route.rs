@@ -1,10 +1,10 @@
 //! Request routing: decides whether this node serves a request or redirects it.
 //!
 //! Finds the slot of a request's keys, and returns MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN if the request cannot
-//! be served here.
+//! be served here. Routing changes nothing, so a request is served as a whole or not at all. The error texts match Redis
+//! 7.0, because clients parse them.
 //!
-//! Invariants: a request is either served as a whole or changes nothing. The error texts match Redis 7.0, because
-//! clients parse them.
+//! Invariant: a master never redirects a client to itself with MOVED.
 //!
 //! Counterpart in C Redis: `getNodeByQuery`, `clusterRedirectClient`.
 
@@ -341,6 +341,7 @@ impl Server {
 
     /// Returns the error reply for a redirection.
     pub(super) fn redirection(&self, why: Redirect, client: ClientTransport) -> CmdError {
+        debug_assert!(!matches!(why, Redirect::Moved(_, MYSELF)));
         let to = |word: &str, slot: Slot, peer: Peer| match self.cluster.as_ref().and_then(|n| n.core.nodes().get(peer))
         {
             Some(node) if !node.is_displaced() => {

@@ -73,9 +73,10 @@ impl SaveState {
     }
 }
 
-/// Whether nodes.conf has the cluster state.
+/// Whether nodes.conf must be written in this event loop iteration.
 #[derive(Default)]
 pub(super) enum FileState {
+    /// The file has the state, or the next tick repeats a write that nothing depends on.
     #[default]
     Current,
     /// The state has changed since the last write. These bus messages wait for the next one.
@@ -180,6 +181,7 @@ impl Server {
     /// Repeats a save that has failed, and begins to sync the latest write. Called at each cluster tick.
     pub(super) fn tick_cluster_save(&mut self) {
         let Some(node) = self.cluster.as_ref().filter(|node| !node.file.is_syncing()) else { return };
+        debug_assert!(!matches!(node.save_state, SaveState::Retrying(_)), "a retry has no running sync");
         if node.waits_for_disk() {
             // The error has been logged.
             let _ = self.begin_cluster_sync();
@@ -239,6 +241,7 @@ impl Server {
     }
 
     fn mark_cluster_config_current(&mut self) {
+        debug_assert!(self.cluster.iter().all(|node| !node.waits_for_disk()), "a suspended node releases messages");
         self.send_held_back_messages();
         self.cluster.iter_mut().for_each(|node| node.file_state = FileState::Current);
     }

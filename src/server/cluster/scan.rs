@@ -4,7 +4,7 @@
 //! call to the owner of the slot that comes next. The position depends on the hash seed of the process that the cursor
 //! names. Any other process, such as the slot's next owner, starts the slot again.
 //!
-//! Invariant: a call reads keys through the slot index, so its cost does not depend on the keys of other slots.
+//! A call reads keys through the slot index, so its cost does not depend on the keys of other slots.
 //!
 //! Counterpart in Valkey: `clusterscanCommand`.
 

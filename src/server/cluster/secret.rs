@@ -4,8 +4,9 @@
 //! accepts both kinds of link. With `cluster-secret`, it tries TLS first and falls back to a plain link, and a node that
 //! gets a secret closes its other links, so that its peers try TLS again. With `tls-cluster`, no key is used.
 //!
-//! Invariants: in protected mode, every bus link and query link is TLS from its first byte. No link outlives the
-//! secret that its peer has presented.
+//! A change of the secret closes the links that the new keys do not protect.
+//!
+//! Invariant: in protected mode, every new link is TLS from its first byte.
 //!
 //! Counterpart in C Redis: none.
 

@@ -133,6 +133,7 @@ impl ShutdownFailover {
 /// the request after all writes, so it takes over only if it has them all. `last_served` is when this master last read
 /// from its replicas, before the final save.
 pub fn force_at_exit(srv: &mut Server, last_served: Millis) {
+    debug_assert!(srv.event_loop.exit.is_some(), "a write could follow the forced failover");
     if !owns_slots(srv) {
         return;
     }

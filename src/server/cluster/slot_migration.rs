@@ -3,7 +3,8 @@
 //! `export` has the outgoing connections, `import` applies what arrives on an incoming one, and `commands` starts, lists
 //! and cancels jobs. `slot_records` tells the replicas and the AOF about an import.
 //!
-//! Invariants: jobs advance only between execution units. The paused slots are updated before the next command runs.
+//! Invariants: jobs advance only between execution units. The paused slots are updated before the next command runs,
+//! unless the node waits for its disk and so serves no slot.
 //!
 //! Counterpart in Valkey: the I/O of `cluster_migrateslots.c`.
 
@@ -18,7 +19,7 @@ use redstart_coordination::cluster::{Cluster, Facts, Slot, SlotSet};
 use redstart_store::call::Args;
 use redstart_store::command::spec::{NO_MANDATORY_KEYS, WRITE};
 
-use super::slot_records;
+use super::{ClusterNode, slot_records};
 use crate::Server;
 use crate::exec::pause::{PausePurpose, PauseScope};
 use crate::exec::registry::CommandId;
@@ -69,7 +70,9 @@ fn drive_jobs(srv: &mut Server) {
     for name in jobs.map(|job| job.name).collect::<Vec<_>>() {
         // A step may complete at once and allow the next one.
         while let Some((state, progress)) = state_of(srv, name).map(|state| (state, progress(srv, name))) {
+            debug_assert!(srv.between_units().is_some());
             update(srv, |core, facts| core.poll_migration(facts, name, progress));
+            debug_assert!(srv.cluster.iter().all(|node| node.has_current_pause() || node.waits_for_disk()));
             if state_of(srv, name) == Some(state) {
                 break;
             }
@@ -152,12 +155,15 @@ pub(crate) fn on_flush(srv: &mut Server) {
     }
 }
 
-fn update_pause(srv: &mut Server) {
-    let Some(node) = &mut srv.cluster else { return };
-    let (jobs, transfers) = (&node.core.migrations, &mut node.transfers);
-    if jobs.pausing().map(|job| job.name).eq(transfers.pausing.iter().copied()) {
-        return;
+impl ClusterNode {
+    fn has_current_pause(&self) -> bool {
+        self.core.migrations.pausing().map(|job| job.name).eq(self.transfers.pausing.iter().copied())
     }
+}
+
+fn update_pause(srv: &mut Server) {
+    let Some(node) = srv.cluster.as_mut().filter(|node| !node.has_current_pause()) else { return };
+    let (jobs, transfers) = (&node.core.migrations, &mut node.transfers);
     transfers.pausing = jobs.pausing().map(|job| job.name).collect();
     transfers.paused = SlotSet::default();
     jobs.pausing().for_each(|job| transfers.paused.add_all(&job.slots));

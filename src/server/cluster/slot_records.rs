@@ -11,7 +11,7 @@
 //! | cleanup | DEL | TRIMSLOTS | UNLINK |
 //! | in a snapshot | the aux field `slot-import` | the aux field `cluster-asm-task` | an opcode, read as `slot-import` |
 //!
-//! Invariant: this node propagates only commands that every server can replay.
+//! Invariant: this node propagates a change of the records only as a marker, which every server can replay.
 //!
 //! Counterpart in C Redis: the replica's part of `cluster_asm.c`; in Valkey, of `cluster_migrateslots.c`.
 
@@ -251,6 +251,7 @@ pub(crate) fn apply_marker(srv: &mut Server, marker: &[u8]) {
 
 /// Applies a marker, and passes it to the AOF and, on a master, to the replicas.
 pub(crate) fn propagate_marker(srv: &mut Server, marker: &[u8]) {
+    debug_assert!(marker.starts_with(MARKER.as_bytes()), "a replica would not recognize the marker");
     apply_marker(srv, marker);
     let mut ops = PropagationBuffer::default();
     ops.push(DbId(0), Targets::ALL, [b"EXISTS".as_slice(), marker].into_iter());

@@ -5,8 +5,7 @@
 //! charged. The feature costs nothing while it is off, because `Server::charge_slot` is called only behind the existing
 //! `Exec::slow_ticks` check.
 //!
-//! Invariants: a script's calls are charged as part of the script. A slot's stats are reset when the slot leaves this
-//! shard.
+//! A script's calls are charged as part of the script. A slot's stats are reset when the slot leaves this shard.
 //!
 //! Counterpart in Valkey: `cluster_slot_stats.c`.
 

@@ -34,6 +34,8 @@ impl Server {
     }
 
     fn check_role(&self) {
+        let is_cluster_node = self.config.cluster_enabled && self.sentinel.is_none();
+        assert_eq!(self.cluster.is_some(), is_cluster_node, "the mode differs from `cluster-enabled`");
         let has_master = self.replication.replica_state.is_some();
         assert_eq!(self.replication.is_replica(), has_master, "the role differs from the link to the master");
         // A sentinel ignores `replicaof`. In a transaction, REPLICAOF sets the directive and defers the role change.

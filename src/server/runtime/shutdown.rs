@@ -334,11 +334,11 @@ impl Server {
             is_clean = false;
         }
         self.stop_sentinel();
+        // Set the exit code first, because `serve_replicas` calls `continue_shutdown`, which would start over.
+        self.event_loop.exit = Some(0);
         if options.failover {
             shutdown_failover::force_at_exit(self, begun);
         }
-        // Set the exit code first, because `serve_replicas` calls `continue_shutdown`, which would start over.
-        self.event_loop.exit = Some(0);
         self.serve_replicas();
         self.write_replies();
         // Close the listeners first, so that a client that sees its connection close cannot reconnect.

@@ -5,7 +5,7 @@
 //! a target in a minority partition would likewise override the source's successor. The master therefore first raises
 //! only the cluster's current epoch, and waits until a quorum has echoed it without having voted for a replica.
 //!
-//! Invariant: every election that replaces a master has a higher epoch than any that the master takes here.
+//! Invariant: an election that replaces a master after the consent has a higher epoch than the one that it takes here.
 //!
 //! Counterpart in Valkey: `clusterBumpConfigEpochWithoutConsensus`, which does not wait.
 
@@ -62,6 +62,8 @@ impl Cluster {
             Reservation { ballot, margin, pinged_at: facts.now.plus(-PING_INTERVAL_MS) }
         });
         if self.has_consent(&reservation.ballot, |peer| peer == MYSELF) {
+            // Only a current epoch above the reserved one keeps the voters from electing a replica in it.
+            debug_assert!((taken + 1..self.current_epoch).contains(&reservation.ballot.epoch));
             self.claim_epoch(facts, reservation.ballot.epoch, false);
             return Some(reservation.ballot.epoch);
         }

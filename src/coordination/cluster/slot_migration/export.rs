@@ -1,13 +1,14 @@
 //! The source's side of an atomic slot migration, and its replicas' record of the outcome.
 //!
 //! Invariant: after its grant, the source resumes writes only if the target has not claimed the slots and no longer
-//! can, or after the source has taken a config epoch that overrides such a claim.
+//! can, or after the source has taken a config epoch that overrides such a claim. With `min-replicas-to-ack`, the
+//! groups' records decide instead.
 //!
 //! Counterpart in Valkey: the `SLOT_EXPORT_*` states of `proceedWithSlotMigration`.
 
 use redstart_base::millis::Millis;
 
-use super::{GRANT_MS, Job, JobName, Outcome, Progress, Signal, State, Step};
+use super::{CLAIM_MS, GRANT_MS, Job, JobName, Outcome, Progress, Signal, State, Step};
 use crate::cluster::core::{Cluster, Facts, Level, Via};
 use crate::cluster::wire::{Body, Message};
 use crate::cluster::{MYSELF, NodeId, Peer, SlotSet};
@@ -139,6 +140,7 @@ impl Cluster {
             self.migrations.active[at].overriding_epoch = self.try_to_take_epoch(facts, EPOCH_MARGIN);
         }
         if self.migrations.active[at].overriding_epoch.is_some_and(|epoch| self.nodes.me().config_epoch >= epoch) {
+            debug_assert!(facts.now.since(self.migrations.active[at].since) >= GRANT_MS);
             self.finish_job(facts, at, Outcome::Failed, &format!("{UNPAUSED}: the target is unreachable"));
         } else {
             self.ping_other_node(facts, at);
@@ -154,6 +156,7 @@ impl Cluster {
         let deadline = if message.master.is_some() { job.since } else { job.since.plus(GRANT_MS) };
         let is_final = asked_at.is_some_and(|at| (deadline..=facts.now).contains(&at));
         if is_reply && is_final && !message.slots.intersects(&job.slots) {
+            debug_assert!(message.master.is_some() || facts.now.since(job.since) > CLAIM_MS);
             self.finish_job(facts, at, Outcome::Failed, &format!("{UNPAUSED}: the target did not take over"));
         }
     }

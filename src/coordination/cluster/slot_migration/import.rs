@@ -110,6 +110,7 @@ impl Cluster {
                 }
             }
             State::PersistingWrites if progress.is_persisted || waited > PERSIST_WRITES_MS => {
+                debug_assert!(progress.is_persisted || !self.settings.has_ack_group);
                 jobs.advance(facts, at, State::FailoverRequested, Step::Send(Signal::RequestFailover));
             }
             State::FailoverGranted if jobs.settings.prevent_failover => {}
@@ -128,7 +129,8 @@ impl Cluster {
     }
 
     fn claim_slots(&mut self, facts: &Facts, at: usize) {
-        let Job { name, slots, .. } = self.migrations.active[at].clone();
+        let Job { name, slots, state, since, .. } = self.migrations.active[at].clone();
+        debug_assert!(state == State::FailoverGranted && facts.now.since(since) < CLAIM_MS);
         self.set_job_claimed(facts, name);
         self.assign_and_announce(facts, &slots);
     }

@@ -33,6 +33,7 @@ impl ConfigFile {
     /// from it, which adds the time of a second fsync.
     pub fn begin_sync(&mut self, votes: Option<String>) {
         debug_assert!(!self.is_syncing());
+        debug_assert!(votes.is_none() || self.unsynced.is_some(), "the votes are stored only after nodes.conf");
         let Some(Version { file, text }) = self.unsynced.take() else { return };
         // The backup must exist before the fsync of its directory begins.
         let backup = self.backups.write(&text);

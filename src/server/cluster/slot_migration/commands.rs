@@ -1,6 +1,7 @@
 //! The commands that start, list and cancel atomic slot migrations, in Valkey's and in Redis' syntax.
 //!
-//! Invariant: a rejected command starts no job.
+//! Invariant: a rejected request starts no job. CLUSTER MIGRATESLOTS can hold several requests, and checks them all
+//! first. Only a refusal because of `min-replicas-to-ack` can follow the start of an earlier one.
 //!
 //! Counterpart in Valkey: `clusterCommandMigrateSlots`, `clusterCommandSyncSlots`; in C Redis: `clusterMigrationCommand`.
 
@@ -20,8 +21,11 @@ fn refusal(text: String) -> CmdError {
 }
 
 fn start(srv: &mut Server, input: impl FnOnce(&mut Cluster, &Facts) -> Result<(), String>) -> CmdResult {
-    core(srv)?;
-    update(srv, input).unwrap_or(Ok(())).map_err(refusal)
+    let jobs = core(srv)?.migrations.active().len();
+    let checked = |core: &mut Cluster, facts: &Facts| {
+        input(core, facts).inspect_err(|_| debug_assert_eq!(core.migrations.active().len(), jobs))
+    };
+    update(srv, checked).unwrap_or(Ok(())).map_err(refusal)
 }
 
 /// Parses pairs of a first and a last slot, from argument `at` up to the first word that is not a number. Returns the

@@ -1,10 +1,9 @@
 //! The outgoing connection of a migration job: its handshake and, for an export, the snapshot and the later writes.
 //!
 //! A child process writes the snapshot to a pipe, from which this module forwards it. Writes to the slots are buffered
-//! meanwhile, and follow it.
+//! meanwhile, and follow it. The link holds little unsent data, so the target sets the child's pace.
 //!
-//! Invariants: every write after the fork is sent, in order, after the snapshot and before any later signal. The link
-//! holds little unsent data, so the target sets the child's pace.
+//! Invariant: every write after the fork is sent, in order, after the snapshot and before any later signal.
 //!
 //! Counterpart in Valkey: `connectSlotExportJob`, `slotMigrationPipeReadHandler`, `clusterFeedSlotExportJobs`.
 
@@ -125,6 +124,8 @@ impl Data {
                 && let Some(block) = self.blocks.pop_front()
             {
                 self.buffered -= block.len();
+                debug_assert!(self.is_snapshot_sent(), "a write overtakes the snapshot");
+                debug_assert_eq!(self.buffered == 0, self.blocks.is_empty());
                 links.send(link, &block);
             } else {
                 return Ok(false);
@@ -270,6 +271,7 @@ pub(super) fn start_snapshot(srv: &mut Server, name: JobName) {
         .and_then(|pipe| Ok((srv.net.add_fd(pipe.as_raw_fd(), Route::SlotPipe)?, pipe)));
     match (started, find(srv, name)) {
         (Ok((token, pipe)), Some(outgoing)) => {
+            debug_assert!(outgoing.data.is_none(), "a second fork discards the buffered writes");
             outgoing.data = Some(Data {
                 slots,
                 pipe: Some((pipe, token)),

@@ -1,10 +1,11 @@
 //! The incoming connection of an import: applies the source's snapshot and writes.
 //!
 //! The source is a client with `Flags::IMPORT`. Its commands skip the usual checks, get no reply, and are propagated
-//! like this node's own writes.
+//! like this node's own writes. The source can change only keys of the job's slots, and function libraries if this node
+//! has asked for them. Any error about a key fails the job. The connection is not read while its input could not be
+//! applied at once.
 //!
-//! Invariants: the source can change only keys of the job's slots, and function libraries if this node has asked for
-//! them. Any error about a key fails the job. The connection is not read while its input could not be applied at once.
+//! Invariants: a job has one incoming connection. Only a master stores imported keys.
 //!
 //! Counterpart in Valkey: the `slot_migration_job` cases of `processCommand`.
 
@@ -74,6 +75,7 @@ fn of_client(srv: &Server, client_index: ClientIndex) -> Option<&Incoming> {
 
 /// Makes the client that sent ESTABLISH the job's connection.
 pub(super) fn attach(srv: &mut Server, name: JobName, client: ClientRef, slots: SlotSet) {
+    debug_assert!(all(srv).all(|incoming| incoming.name != name));
     // The snapshot's commands would add to any keys that are left from earlier.
     srv.drop_keys_of(&slots);
     srv.clients[client.index].flags.insert(Flags::IMPORT | Flags::NO_EVICT);
@@ -379,6 +381,7 @@ fn run_write(
 
 /// Stores the keys of an RDB batch in the client's database, and records them for propagation as ordinary commands.
 fn load_batch(srv: &mut Server, client_index: ClientIndex, payload: &[u8], fx: &mut Effects) -> Result<(), CmdError> {
+    debug_assert!(!srv.replication.is_replica());
     let slots = of_client(srv, client_index).map(|incoming| incoming.slots.clone()).unwrap_or_default();
     let (db, now, ks) = (srv.clients[client_index].db, srv.clock.now(), &mut srv.ks);
     let mut reader = Reader::new(payload, read_options(ks, &srv.config, Some(payload.len() as u64)));
