@@ -3,7 +3,7 @@
 import math
 import random
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from typing import Protocol
 
@@ -58,6 +58,8 @@ class SlotMove:
         self._slot = self._target.slots[-1]
         self.prefix = PREFIXES[self._slot]
         self.record = MoveRecord()
+        # Runs once, when a move key by key is about to assign the slot to its target.
+        self.before_assignment: Callable[[], object] | None = None
         self._history = History()
         # The start and the target of the last job, if the target had a connected replica.
         self._import: tuple[float, Node] | None = None
@@ -148,6 +150,9 @@ class SlotMove:
             time.sleep(0.1)
 
     def _assign(self, source: Node, target: Node) -> None:
+        hook, self.before_assignment = self.before_assignment, None
+        if hook:
+            hook()
         for master in (target, source):
             master.command("CLUSTER", "SETSLOT", self._slot, "NODE", self._cluster.ids[target])
             self._record_step(master)

@@ -93,6 +93,25 @@ def _send_slot_commands(stage: Stage) -> None:
         time.sleep(0.1)
 
 
+def _reshard(stage: Stage) -> None:
+    """Moves 1,000 empty slots. The last ones move singly, as with Redis' `redis-cli`, and the others in pipelines."""
+    assert isinstance(stage.deployment, Cluster)
+    source, target, ids = stage.deployment.shards[0].master, stage.master, stage.deployment.ids
+    slots = [str(slot) for slot in range(100, 2000) if slot not in WRITER_SLOTS][:1000]
+    steps = [(target, "IMPORTING", source), (source, "MIGRATING", target), (target, "NODE", target), (source, "NODE", target)]
+    # The target then needs a new epoch.
+    source.command("CLUSTER", "BUMPEPOCH")
+    time.sleep(TIMEOUT_SECONDS)
+    for part, size in ((slots[:960], 64), (slots[960:], 1)):
+        start = time.monotonic()
+        for first in range(0, len(part), size):
+            for node, action, other in steps:
+                replies = node.attempt([["CLUSTER", "SETSLOT", slot, action, ids[other]] for slot in part[first : first + size]])
+                if any(reply != "OK" for reply in replies):
+                    raise Stuck(f"CLUSTER SETSLOT {action} at {node}: {replies}")
+        stage.deployment.fleet.log(f"{len(part)} slots have moved in {time.monotonic() - start:.3f} s")
+
+
 @dataclass(frozen=True)
 class Scene:
     setup: Literal["2+2", "sentinel", "pair"]
@@ -105,6 +124,7 @@ class Scene:
 SCENES = {
     "cluster-writes": Scene("2+2", _write_and_rewrite, 0.3),
     "cluster-slot-commands": Scene("2+2", _send_slot_commands, 0.3),
+    "cluster-reshard": Scene("2+2", _reshard, 0.3),
     "cluster-kill": Scene("2+2", _kill_master),
     "cluster-kill-slow-disks": Scene("2+2", _kill_master, 3),
     "cluster-partition": Scene("2+2", _cut_off_master),

@@ -61,11 +61,12 @@ class TargetedEpisode(Episode):
         return None
 
     def _disturb_move(self, move: SlotMove) -> None:
-        """An atomic move must wait for the target's replicas. A move key by key must keep the keys of a lost MIGRATE."""
+        """An atomic move must wait for the target's replicas. A move key by key must keep the keys of a lost MIGRATE,
+        and a target that is replaced at its last step must not return as a second master."""
         source, target = move.masters
         begin = partial(move.begin, self._injector)
+        replicas = next(it for it in self._deployment.shards_of_servers() if target in it)[1:]
         if move.is_atomic:
-            replicas = next(it for it in self._deployment.shards_of_servers() if target in it)[1:]
             with self._injector.active(Fault(Kind.PARTITION, [target], replicas)):
                 begin()
                 poll(2.5, lambda: move.complete() is None)
@@ -80,6 +81,12 @@ class TargetedEpisode(Episode):
                 time.sleep(MIGRATE_MILLISECONDS / 1000)
 
         run_together([begin, lose_request])
+        with ExitStack() as hung:
+            move.before_assignment = partial(hung.enter_context, self._injector.active(Fault(Kind.HUNG_FSYNC, [target])))
+            obstacle = move.complete()
+            if obstacle and not move.before_assignment:
+                self._await_successor(replicas)
+            move.before_assignment = None
 
     def _await_successor(self, replicas: Sequence[Node]) -> None:
         """Returns soon after a promotion, while the old master still holds its replies, or when none is to be expected."""

@@ -110,12 +110,27 @@ impl Cluster {
         self.update_state(facts);
     }
 
-    pub fn set_slot(&mut self, facts: &Facts, slot: Slot, action: SetSlotAction, has_keys: bool) -> Result<(), String> {
+    pub(super) fn check_setslot(&self, slot: Slot, action: SetSlotAction) -> Result<(), String> {
         if !self.nodes.me().is_master() {
             return Err("Please use SETSLOT only with masters.".to_owned());
         }
         self.migrations.check_setslot(slot, action)?;
-        self.check_group_setslot(slot, action)?;
+        self.check_group_setslot(slot, action)
+    }
+
+    /// Handles CLUSTER SETSLOT. A caller that can wait calls `prepare_setslot` first. Otherwise a new slot may need an
+    /// epoch without consent, and an fsync that blocks the node.
+    pub fn set_slot(&mut self, facts: &Facts, slot: Slot, action: SetSlotAction, has_keys: bool) -> Result<(), String> {
+        self.check_setslot(slot, action)?;
+        if self.would_take(slot, action) {
+            if !self.has_epoch_for(slot)
+                && let Some(epoch) = self.bump_epoch()
+            {
+                self.log(Level::Notice, format!("configEpoch updated after importing slot {slot}: {epoch}"));
+            }
+            self.take_slot(facts, slot);
+            return Ok(());
+        }
         let owner = self.owners.of(slot);
         let master = |cluster: &Cluster, id, error_prefix| match cluster.find_member(id, error_prefix)? {
             peer if cluster.nodes[peer].is_master() => Ok(peer),
@@ -153,16 +168,10 @@ impl Cluster {
                         "Can't assign hashslot {slot} to a different node while I still hold keys for this hash slot."
                     ));
                 }
-                // Other nodes accept the new owner only if its config epoch exceeds the previous owner's.
-                if to == MYSELF
-                    && owner != Some(MYSELF)
-                    && let Some(epoch) = self.bump_epoch()
-                {
-                    self.log(Level::Notice, format!("configEpoch updated after importing slot {slot}: {epoch}"));
-                }
                 self.assign(facts, slot, to);
             }
         }
+        self.cancel_assignment(slot);
         self.ping_replicas(facts);
         self.owners_changed(facts);
         Ok(())
@@ -193,55 +202,14 @@ impl Cluster {
         self.owners_changed(facts);
     }
 
-    /// Handles a message in which the owner of `slots` hands them over to this node. If this node is importing the
-    /// slots, it finishes the migration. Without that, the two nodes would redirect clients to each other.
-    pub(super) fn on_handoff(&mut self, facts: &Facts, from: Peer, slots: &SlotSet) {
-        let mut imported: SlotSet =
-            slots.iter().filter(|slot| self.owners.importing.get(slot) == Some(&from)).collect();
-        if !self.nodes.me().is_master() || imported.is_empty() {
-            return;
-        }
-        if !self.has_highest_epoch(self.epoch_to_exceed(MYSELF)) {
-            if let Some(earlier) = self.pending_claim.take() {
-                imported.add_all(&earlier.imported);
-            }
-            let epoch = self.new_epoch(1);
-            self.claim_epoch(facts, epoch, false);
-        }
-        match &mut self.pending_claim {
-            Some(claim) => claim.imported.add_all(&imported),
-            None => self.finish_imports(facts, &imported),
-        }
-    }
-
-    /// Takes those of `slots` that this node is still importing.
-    pub(super) fn finish_imports(&mut self, facts: &Facts, slots: &SlotSet) {
-        for slot in slots.iter() {
-            if self.owners.importing.contains_key(&slot) {
-                self.assign(facts, slot, MYSELF);
-                self.ping_replicas(facts);
-                self.owners_changed(facts);
-            }
-        }
-    }
-
+    /// Assigns a slot to another master, or confirms that this one has it.
     fn assign(&mut self, facts: &Facts, slot: Slot, to: Peer) {
         self.owners.migrating.remove(&slot);
         let was_mine = self.owners.of(slot) == Some(MYSELF);
-        let is_new = to == MYSELF && !was_mine;
         if to == MYSELF {
             self.owners.importing.remove(&slot);
         }
         self.owners.assign(&mut self.nodes, slot, Some(to));
-        if is_new {
-            // Write nodes.conf before broadcasting, so that this node still owns the slot if the process is killed. No
-            // fsync is requested here, because only a change of the epoch justifies its cost.
-            self.push_action(Action::SaveConfig { sync: false });
-            self.broadcast_pong(facts, |_| true);
-            if self.nodes.me().slots == 1 {
-                self.request_lease(facts);
-            }
-        }
         if was_mine && to != MYSELF && self.nodes[to].supports_extensions() {
             let (node, config_epoch) = (self.nodes[to].id, self.nodes[to].config_epoch);
             let handoff = Body::Update { node, config_epoch, slots: std::iter::once(slot).collect() };
@@ -252,13 +220,10 @@ impl Cluster {
         }
     }
 
-    fn has_highest_epoch(&self, own: u64) -> bool {
-        own != 0 && own == self.highest_config_epoch().max(self.current_epoch)
-    }
-
     /// Gives this node the highest config epoch, without consensus. Returns `None` if it already has the highest.
     pub fn bump_epoch(&mut self) -> Option<u64> {
-        if self.has_highest_epoch(self.nodes.me().config_epoch) {
+        let own = self.nodes.me().config_epoch;
+        if own != 0 && own == self.newest_epoch() {
             return None;
         }
         let epoch = self.new_epoch(1);
@@ -331,6 +296,8 @@ impl Cluster {
         self.voters = Voters::new(self.rng.next_u64());
         self.storage.reset();
         self.reserved_epochs = None;
+        self.assignments = Default::default();
+        self.cancel_reservation();
         self.restart_check = None;
         self.access.is_closed = false;
         let all: Vec<Peer> = self.nodes.iter().map(|(peer, _)| peer).filter(|peer| *peer != MYSELF).collect();

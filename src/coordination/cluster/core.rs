@@ -25,6 +25,7 @@ use super::manual_failover::ManualFailover;
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Nodes, Peer};
 use super::pending_claim::PendingClaim;
 use super::restart_check::RestartCheck;
+use super::slot_assignment::Assignments;
 use super::slot_migration::Migrations;
 use super::storage::{Sequence, Storage};
 use super::voters::{Policy, Voters};
@@ -168,6 +169,7 @@ pub struct Cluster {
     pub(super) storage: Storage,
     pub(super) reserved_epochs: Option<ReservedEpochs>,
     pub(super) pending_claim: Option<PendingClaim>,
+    pub(super) assignments: Assignments,
     /// The change that records this node's last promotion.
     pub(super) promotion: Sequence,
     actions: VecDeque<Action>,
@@ -203,6 +205,7 @@ impl Cluster {
             storage: Storage::default(),
             reserved_epochs: None,
             pending_claim: None,
+            assignments: Assignments::default(),
             promotion: Sequence::default(),
             actions: VecDeque::new(),
             unsaved: true,
@@ -222,7 +225,8 @@ impl Cluster {
     }
 
     pub(super) fn push_action(&mut self, action: Action) {
-        self.actions.push_back(action);
+        let action = self.hold_for_replicas(action);
+        self.actions.extend(action);
     }
 
     pub(super) fn log(&mut self, level: Level, text: impl Into<String>) {
@@ -297,6 +301,7 @@ impl Cluster {
                 self.learn_role(facts, sender, message);
                 self.learn_claims(facts, via, sender, message);
                 self.confirm_handovers(facts, via, message);
+                self.record_known_slots(sender, message);
             }
             // A PONG on an incoming link is a broadcast, and broadcasts omit the extension with the sender's client
             // address. Keep the known client address in that case.
@@ -305,6 +310,7 @@ impl Cluster {
             }
             self.process_ping_extensions(facts, sender, payload);
             self.learn_gossip(facts, sender, payload);
+            self.advance_assignments(facts);
         }
         // Send the PONG last, so that a master that has been replaced receives the UPDATE first. The PONG alone could
         // renew that master's write lease and let it keep accepting writes.
@@ -516,6 +522,7 @@ impl Cluster {
         self.check_node_timeouts(facts);
         self.tick_manual_failover(facts);
         self.tick_pending_claim(facts);
+        self.advance_assignments(facts);
         self.tick_voters(facts);
         self.tick_access(facts);
         if self.nodes.me().master.is_some() {
@@ -529,6 +536,7 @@ impl Cluster {
 
     /// Prepares for a clean shutdown.
     pub fn shut_down(&mut self, facts: &Facts) {
+        self.announce_slots(facts);
         self.record_final_data_state(facts);
         self.resign(facts);
         if !self.storage.is_idle() {

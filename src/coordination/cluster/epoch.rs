@@ -1,7 +1,7 @@
 //! New epochs, and the ballots in which a quorum confirms them.
 //!
-//! Elections, changes of the voters and atomic slot migrations all open a `Ballot`, send its epoch to the voters, and
-//! use that epoch once a quorum has consented. They differ only in the message that carries the consent. Admin commands
+//! Elections, changes of the voters and slot migrations all open a `Ballot`, send its epoch to the voters, and use
+//! that epoch once a quorum has consented. They differ only in the message that carries the consent. Other admin commands
 //! and epoch collisions use `new_epoch` without a ballot, as in Redis.
 //!
 //! Invariants: a node asks for consent only in an epoch that it has opened, and never uses a lower epoch than one in
@@ -61,16 +61,20 @@ impl Cluster {
         self.nodes.iter().map(|(_, node)| node.config_epoch).max().unwrap_or(0)
     }
 
+    pub(super) fn newest_epoch(&self) -> u64 {
+        self.current_epoch.max(self.highest_config_epoch())
+    }
+
     /// Raises the current epoch to `step` above every known epoch, and returns it. The caller persists it.
     pub(super) fn new_epoch(&mut self, step: u64) -> u64 {
-        self.current_epoch = self.current_epoch.max(self.highest_config_epoch()) + step;
+        self.current_epoch = self.newest_epoch() + step;
         self.current_epoch
     }
 
     /// Returns true if the epoch of this node's next ballot is durable, and otherwise begins to make it so. A candidate
     /// calls this first, so that a node whose disk hangs does not use up the votes that another replica needs.
     pub(super) fn reserve_epochs(&mut self, facts: &Facts) -> bool {
-        let highest = self.current_epoch.max(self.highest_config_epoch());
+        let highest = self.newest_epoch();
         let reserved = self.reserved_epochs.filter(|reserved| reserved.last > highest).unwrap_or_else(|| {
             ReservedEpochs { last: highest + RESERVED_EPOCHS, since: facts.now, sequence: self.storage.request_sync() }
         });

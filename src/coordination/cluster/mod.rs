@@ -32,6 +32,7 @@ pub(crate) mod publish;
 pub mod quorum;
 pub(crate) mod replica_migration;
 pub(crate) mod restart_check;
+pub mod slot_assignment;
 pub mod slot_migration;
 mod storage;
 pub mod voters;

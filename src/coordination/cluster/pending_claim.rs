@@ -6,7 +6,6 @@
 //! Invariant: the master loses no slot to a claim below the pending epoch, because a restart would take that slot back.
 
 use redstart_base::millis::Millis;
-use redstart_base::slots::SlotSet;
 
 use super::core::{Cluster, Facts};
 use super::nodes::{MYSELF, Peer};
@@ -19,8 +18,6 @@ pub(super) struct PendingClaim {
     sequence: Sequence,
     is_elected: bool,
     pub since: Millis,
-    /// The importing slots that their owner has handed over, and that this master takes with the epoch.
-    pub imported: SlotSet,
 }
 
 impl Cluster {
@@ -39,8 +36,7 @@ impl Cluster {
     pub(super) fn claim_epoch(&mut self, facts: &Facts, epoch: u64, is_elected: bool) {
         debug_assert!(self.pending_claim.is_none());
         let sequence = self.storage.request_sync();
-        self.pending_claim =
-            Some(PendingClaim { epoch, sequence, is_elected, since: facts.now, imported: SlotSet::default() });
+        self.pending_claim = Some(PendingClaim { epoch, sequence, is_elected, since: facts.now });
         self.apply_durable_claim(facts);
     }
 
@@ -68,8 +64,8 @@ impl Cluster {
             self.use_votes_as_grants();
         }
         self.raise_config_epoch(claim.epoch);
-        self.finish_imports(facts, &claim.imported);
         self.update_state(facts);
         self.broadcast_pong(facts, |_| true);
+        self.on_claim_durable(facts);
     }
 }

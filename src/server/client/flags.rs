@@ -76,6 +76,8 @@ bitflags::bitflags! {
         const IMPORT_SOURCE = 1 << 34;
         /// The source of an atomic slot migration to this node. See `cluster::slot_migration::import`.
         const IMPORT = 1 << 40;
+        /// The client's output waits until the replicas know of a new slot. See `cluster::setslot`.
+        const AWAITS_REPLICAS = 1 << 41;
     }
 }
 
@@ -96,5 +98,5 @@ impl Flags {
     pub const STOPPED: Flags =
         Flags::BLOCKED.union(Flags::CLOSE_ASAP).union(Flags::CLOSE_AFTER_REPLY).union(Flags::AWAITS_FREE);
     /// Flags that keep the server from writing the client's output.
-    pub const CANNOT_WRITE: Flags = Flags::WRITE_BLOCKED.union(Flags::AWAITS_FREE);
+    pub const CANNOT_WRITE: Flags = Flags::WRITE_BLOCKED.union(Flags::AWAITS_FREE).union(Flags::AWAITS_REPLICAS);
 }

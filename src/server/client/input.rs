@@ -178,7 +178,7 @@ impl Server {
     /// Performs one read. Returns true if it read part of a big argument and the caller should read again.
     fn read_once(&mut self, client_index: ClientIndex) -> bool {
         let (flags, closing) = (self.clients[client_index].flags, Flags::CLOSE_ASAP | Flags::CLOSE_AFTER_REPLY);
-        let no_read = closing | Flags::AWAITS_FREE;
+        let no_read = closing | Flags::AWAITS_FREE | Flags::AWAITS_REPLICAS;
         if flags.intersects(no_read | Flags::IMPORT) && (flags.intersects(no_read) || import::defer_read(self)) {
             return false;
         }

@@ -9,18 +9,17 @@ use std::net::IpAddr;
 
 use redstart_base::ids::RunId;
 use redstart_base::num;
-use redstart_coordination::cluster::admin::SetSlotAction;
 use redstart_coordination::cluster::gossip::is_hostname;
 use redstart_coordination::cluster::manual_failover::FailoverMode;
 use redstart_coordination::cluster::{Address, BUS_PORT_OFFSET, Cluster, Facts, Host, NodeId, Slot, SlotSet};
-use redstart_store::call::{Args, Call, CmdError, CmdResult, Origin, options};
+use redstart_store::call::{Args, Call, CmdError, CmdResult, Origin};
 use redstart_store::command::help;
 
-use super::{info, keys, slot_stats, voters};
+use super::{info, keys, setslot, slot_stats, voters};
 use crate::Server;
 use crate::client::Flags;
 
-const DISABLED: CmdError = CmdError::Fixed("ERR This instance has cluster support disabled");
+pub(super) const DISABLED: CmdError = CmdError::Fixed("ERR This instance has cluster support disabled");
 
 type Subcommand = fn(&mut Server, &mut Call<'_>) -> CmdResult;
 
@@ -77,7 +76,7 @@ const SUBCOMMANDS: &[(&str, Subcommand)] = &[
         Ok(())
     }),
     ("set-config-epoch", set_config_epoch),
-    ("setslot", set_slot),
+    ("setslot", setslot::set_slot),
     ("shards", info::shards),
     ("slaves", info::replicas),
     ("slot-stats", slot_stats::slot_stats),
@@ -150,7 +149,7 @@ fn ensure_persisted(srv: &mut Server, call: &Call<'_>) -> CmdResult {
     check_disk(srv)
 }
 
-fn check_disk(srv: &Server) -> CmdResult {
+pub(super) fn check_disk(srv: &Server) -> CmdResult {
     match &srv.cluster {
         Some(node) if node.waits_for_disk() => Err(CmdError::text(format!(
             "ERR {} can't be written. This node sends no cluster bus messages until the write succeeds; see \
@@ -379,49 +378,6 @@ fn set_config_epoch(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let invalid = || CmdError::text(format!("ERR Invalid config epoch specified: {epoch}"));
     let epoch = u64::try_from(epoch).map_err(|_| invalid())?;
     run_admin_command(srv, call, |core, _| core.set_config_epoch(epoch).map_err(str::to_owned))
-}
-
-fn set_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let is_from_master = call.caller.origin == Origin::Master;
-    if !core(srv)?.nodes().me().is_master() && !is_from_master {
-        return Err(CmdError::Fixed("ERR Please use SETSLOT only with masters."));
-    }
-    let slot = slot_of(call.arg(2))?;
-    // Valkey's TIMEOUT limits its wait for the replicas. This command does not wait, so it only validates the value.
-    let mut count = call.args.len();
-    if count >= 6 && call.args.is(count - 2, "timeout") {
-        options::timeout_millis(call.arg(count - 1), call.now)?;
-        count -= 2;
-    }
-    let is_action = |word: &str| count == 5 && call.args.is(3, word);
-    // Replace a malformed node id with one that matches no node. The cluster state machine then reports the unknown
-    // node, unless one of its earlier checks fails first.
-    let named = call.args.opt(4).map(|text| (RunId::parse(text).unwrap_or(RunId::ZERO), String::from_utf8_lossy(text)));
-    let id = named.as_ref().map_or(RunId::ZERO, |(id, _)| *id);
-    let action = match () {
-        () if is_action("migrating") => SetSlotAction::Migrating(id),
-        () if is_action("importing") => SetSlotAction::Importing(id),
-        () if is_action("node") => SetSlotAction::Node(id),
-        () if count == 4 && call.args.is(3, "stable") => SetSlotAction::Stable,
-        () => {
-            return Err(CmdError::Fixed("ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"));
-        }
-    };
-    if is_from_master {
-        let facts = srv.cluster_facts();
-        srv.cluster.as_mut().ok_or(DISABLED)?.core.apply_replicated_setslot(&facts, slot, action);
-        srv.run_cluster_actions();
-        call.reply.ok();
-        return Ok(());
-    }
-    let has_keys = matches!(action, SetSlotAction::Node(_)) && srv.keys_in_slot(slot) > 0;
-    run_admin_command(srv, call, |core, facts| {
-        let with_given_id = |text: String| match &named {
-            Some((id, given)) => text.replace(&id.to_string(), given),
-            None => text,
-        };
-        core.set_slot(facts, slot, action, has_keys).map_err(with_given_id)
-    })
 }
 
 /// Handles DEBUG DROP-CLUSTER-PACKET-FILTER.

@@ -23,6 +23,7 @@ mod route;
 mod save;
 pub(crate) mod scan;
 pub(crate) mod secret;
+mod setslot;
 pub(crate) mod shutdown_failover;
 pub(crate) mod slot_migration;
 pub(crate) mod slot_records;
@@ -79,6 +80,8 @@ pub struct ClusterNode {
     /// Clients whose admin commands were executed in this event loop iteration, and whose replies depend on the pending
     /// write of nodes.conf.
     admin_clients: Vec<ClientRef>,
+    /// Clients whose replies to CLUSTER SETSLOT wait until the replicas know of this master's new slots.
+    slot_clients: Vec<ClientRef>,
     dropping: Option<keys::Dropping>,
     transfers: slot_migration::Transfers,
     /// Per-slot statistics, if `cluster-slot-stats-enabled` is set.
@@ -224,6 +227,7 @@ impl Server {
             save_state: Default::default(),
             file_state: Default::default(),
             admin_clients: Vec::new(),
+            slot_clients: Vec::new(),
             dropping: None,
             transfers: slot_migration::Transfers::default(),
             costs: None,

@@ -109,12 +109,14 @@ impl Server {
     /// loop iteration share one write, because resharding tools pipeline many commands.
     #[inline]
     pub(crate) fn flush_cluster_config(&mut self) {
-        if self.cluster.as_ref().is_some_and(|node| node.file_state.is_outdated() || !node.admin_clients.is_empty()) {
+        let has_clients = |node: &ClusterNode| !node.admin_clients.is_empty() || !node.slot_clients.is_empty();
+        if self.cluster.as_deref().is_some_and(|node| node.file_state.is_outdated() || has_clients(node)) {
             self.write_pending_cluster_config();
         }
     }
 
     fn write_pending_cluster_config(&mut self) {
+        self.release_slot_clients();
         let Some(node) = &mut self.cluster else { return };
         let admin_clients = std::mem::take(&mut node.admin_clients);
         if !node.file_state.is_outdated() || node.waits_for_disk() {
@@ -122,8 +124,7 @@ impl Server {
         }
         let mode = if admin_clients.is_empty() { SaveMode::BestEffort } else { SaveMode::Required };
         if self.write_cluster_config(mode).is_err() {
-            // Close the clients whose admin commands were not saved to nodes.conf, so that they do not receive OK. This
-            // is rare: the first admin command of this event loop iteration has just written the file successfully.
+            // Close the clients whose admin commands were not saved to nodes.conf, so that they do not receive OK.
             for client in
                 admin_clients.iter().filter(|client| self.clients.find(**client).is_some()).collect::<Vec<_>>()
             {

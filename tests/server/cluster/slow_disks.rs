@@ -9,7 +9,9 @@ use nix::sys::signal::Signal;
 use crate::fixtures::disk::{server_with_controlled_fsync, server_with_preload};
 use crate::fixtures::nodes::{Cluster, Node, copy_of};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Reply, TEST_TIMEOUT, TempDir, binary, bulk, cluster_ports, poll_until, status, wait_until};
+use crate::harness::{
+    Reply, TEST_TIMEOUT, TempDir, binary, bulk, cluster_ports, encode_request, poll_until, status, wait_until,
+};
 
 /// Returns the masters, followed by one replica for each.
 fn cluster_of(tools: &TempDir, masters: usize) -> Option<Cluster> {
@@ -420,4 +422,76 @@ fn directory_is_fsynced_after_a_backup_was_replaced() {
     node.call_ok(&["CLUSTER", "SAVECONFIG"]);
     wait_until("the fsync of the directory", || !node.dir().join("unsynced").exists());
     assert!(node.dir().join("synced").exists());
+}
+
+/// Opens slots 0 to `count - 1` from node 0 to node 1, which then needs a new epoch to take them. Returns the requests
+/// that end their migration.
+fn open_slots(cluster: &Cluster, count: usize) -> Vec<Vec<u8>> {
+    let (source, target) = (cluster[0].id(), cluster[1].id());
+    let bumped = cluster[0].call(&["CLUSTER", "BUMPEPOCH"]).text();
+    let epoch = bumped.split_once(' ').unwrap().1;
+    wait_until("the target knows the source's epoch", || cluster[1].column_of(&source, 6) == epoch);
+    let open = |slot: String| {
+        cluster[1].call_ok(&["CLUSTER", "SETSLOT", &slot, "IMPORTING", &source]);
+        cluster[0].call_ok(&["CLUSTER", "SETSLOT", &slot, "MIGRATING", &target]);
+        encode_request(&["CLUSTER", "SETSLOT", &slot, "NODE", &target])
+    };
+    (0..count).map(|slot| slot.to_string()).map(open).collect()
+}
+
+#[test]
+fn target_whose_fsync_hangs_serves_clients_and_takes_the_slot_only_afterwards() {
+    let tools = TempDir::new();
+    let Some(cluster) = two_plus_two(&tools) else { return };
+    let (target, id, requests) = (&cluster[1], cluster[1].id(), open_slots(&cluster, 2));
+    target.dir().write("hang", "");
+    let reply = target.call(&["CLUSTER", "SETSLOT", "0", "NODE", &id, "TIMEOUT", "100"]);
+    assert!(reply.text().starts_with("ERR Timed out"), "{reply:?}");
+    let mut admins = [target.client(), target.client()];
+    admins.iter_mut().zip(&requests).for_each(|(admin, request)| admin.send_raw(request));
+    wait_until("both commands wait", || target.client().info("blocked_clients") == "2");
+    target.call_ok(&["CLUSTER", "SETSLOT", "1", "STABLE"]);
+    assert!(admins[1].reply().text().starts_with("ERR Another CLUSTER SETSLOT"));
+    assert_eq!(target.owner_of(0), Some(cluster[0].id()));
+    repair(target, "hang");
+    assert_eq!(admins[0].reply(), status("OK"));
+    assert_eq!([target.owner_of(0), target.owner_of(1)], [Some(id), Some(cluster[0].id())]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn target_whose_fsync_hangs_until_its_replica_takes_over_becomes_a_replica() {
+    let tools = TempDir::new();
+    let Some(cluster) = two_plus_two(&tools) else { return };
+    let (target, heir, requests) = (&cluster[1], &cluster[3], open_slots(&cluster, 1));
+    target.dir().write("hang", "");
+    let mut admin = target.client();
+    admin.send_raw(&requests[0]);
+    let key = cluster.tag_of(1);
+    wait_until("the replica takes over", || heir.call(&["SET", &key, "1"]) == status("OK"));
+    repair(target, "hang");
+    assert_ne!(admin.reply(), status("OK"));
+    wait_until("the target follows its successor", || target.is_replica_of(heir));
+    heir.call_ok(&["CLUSTER", "SETSLOT", "0", "NODE", &heir.id()]);
+    wait_until("the source gives the slot up", || cluster[0].owner_of(0) == Some(heir.id()));
+    assert_eq!(heir.call(&["GET", &key]), bulk("1"));
+}
+
+#[test]
+fn setslot_node_is_answered_in_a_pipeline_a_transaction_and_beside_a_stalled_replica() {
+    let cluster = Cluster::with_timeout(vec![binary(); 4], 2, Duration::from_secs(60));
+    let (target, id, requests) = (&cluster[1], cluster[1].id(), open_slots(&cluster, 22));
+    let mut admin = target.client();
+    admin.send_raw(&[encode_request(&["MULTI"]), requests[0].clone(), encode_request(&["EXEC"])].concat());
+    let replies = [admin.reply(), admin.reply(), admin.reply()];
+    assert_eq!(replies, [status("OK"), status("QUEUED"), Reply::Array(vec![status("OK")])]);
+    admin.send_raw(&requests[1..20].concat());
+    (1..20).for_each(|_| assert_eq!(admin.reply(), status("OK")));
+    assert!(target.dir().read("nodes.conf").contains(" 0-19 "));
+    cluster[3].signal(Signal::SIGSTOP);
+    admin.send_raw(&[&requests[20..].concat()[..], &encode_request(&["QUIT"])].concat());
+    (0..3).for_each(|_| assert_eq!(admin.reply(), status("OK")));
+    wait_until("the source gives the slots up", || cluster[0].owner_of(21).as_ref() == Some(&id));
+    cluster[3].signal(Signal::SIGCONT);
+    wait_until("the replica knows the slots", || cluster[3].owner_of(21).as_ref() == Some(&id));
 }

@@ -5,9 +5,14 @@
 //! a target in a minority partition would likewise override the source's successor. The master therefore first raises
 //! only the cluster's current epoch, and waits until a quorum has echoed it without having voted for a replica.
 //!
+//! For a key-by-key migration, the echoes of all its replicas suffice too. Its source accepts no more writes to the slot,
+//! so only the target's own successor could be overridden.
+//!
 //! Invariant: an election that replaces a master after the consent has a higher epoch than the one that it takes here.
 //!
 //! Counterpart in Valkey: `clusterBumpConfigEpochWithoutConsensus`, which does not wait.
+
+use std::collections::BTreeSet;
 
 use redstart_base::millis::Millis;
 
@@ -15,7 +20,7 @@ use super::PING_INTERVAL_MS;
 use crate::cluster::core::{Cluster, Facts, Via};
 use crate::cluster::epoch::Ballot;
 use crate::cluster::wire::{Body, LeaseHeader, Message};
-use crate::cluster::{MYSELF, NodeId};
+use crate::cluster::{MYSELF, NodeId, Peer};
 
 /// A config epoch that this master is about to take.
 #[derive(Debug)]
@@ -24,6 +29,8 @@ pub(super) struct Reservation {
     /// By how much the ballot's epoch exceeded all epochs before it.
     margin: u64,
     pinged_at: Millis,
+    /// The replicas of this master that have passed the ballot's epoch.
+    replicas: BTreeSet<Peer>,
 }
 
 impl Cluster {
@@ -35,10 +42,8 @@ impl Cluster {
 
     /// Like `outranks`, but otherwise works towards a higher epoch. The caller repeats the call.
     pub(in crate::cluster) fn try_to_outrank(&mut self, facts: &Facts, other: Option<NodeId>) -> bool {
-        // A new epoch would also renew this node's claim to slots whose handover is not settled.
-        let is_unsettled = self.migrations.pausing().next().is_some();
         let outranks = self.outranks(facts, other);
-        if !outranks && !is_unsettled {
+        if !outranks && !self.has_unsettled_handover() {
             self.try_to_take_epoch(facts, 1);
         }
         outranks
@@ -47,9 +52,30 @@ impl Cluster {
     /// Works towards a config epoch that exceeds every known epoch by `margin`. Returns it once a quorum consents.
     pub(super) fn try_to_take_epoch(&mut self, facts: &Facts, margin: u64) -> Option<u64> {
         if !self.may_take_epoch(facts) {
-            self.migrations.reservation = None;
+            self.cancel_reservation();
             return None;
         }
+        self.advance_reservation(facts, margin, false)
+    }
+
+    /// Like `try_to_take_epoch`, for a master that knows that it has not been replaced. Its replicas can also consent.
+    pub(in crate::cluster) fn try_to_take_epoch_with_shard(&mut self, facts: &Facts) -> Option<u64> {
+        if self.has_unsettled_handover() {
+            return None;
+        }
+        self.advance_reservation(facts, 1, self.is_followed_by_all_replicas(facts))
+    }
+
+    /// Returns true if a new epoch would also renew this node's claim to slots that it may have handed over.
+    fn has_unsettled_handover(&self) -> bool {
+        self.migrations.pausing().next().is_some()
+    }
+
+    pub(in crate::cluster) fn cancel_reservation(&mut self) {
+        self.migrations.reservation = None;
+    }
+
+    fn advance_reservation(&mut self, facts: &Facts, margin: u64, replicas_suffice: bool) -> Option<u64> {
         // Another master may have overtaken the reservation.
         let taken = self.highest_config_epoch();
         let earlier = self.migrations.reservation.take();
@@ -59,9 +85,10 @@ impl Cluster {
             let ballot = self.open_ballot(facts, margin);
             // A voter still votes in its current epoch, so it must move past the reserved one.
             self.new_epoch(1);
-            Reservation { ballot, margin, pinged_at: facts.now.plus(-PING_INTERVAL_MS) }
+            Reservation { ballot, margin, pinged_at: facts.now.plus(-PING_INTERVAL_MS), replicas: BTreeSet::new() }
         });
-        if self.has_consent(&reservation.ballot, |peer| peer == MYSELF) {
+        let replicas_consent = || self.nodes.replicas_of(MYSELF).all(|(peer, _)| reservation.replicas.contains(&peer));
+        if self.has_consent(&reservation.ballot, |peer| peer == MYSELF) || replicas_suffice && replicas_consent() {
             // Only a current epoch above the reserved one keeps the voters from electing a replica in it.
             debug_assert!((taken + 1..self.current_epoch).contains(&reservation.ballot.epoch));
             self.claim_epoch(facts, reservation.ballot.epoch, false);
@@ -81,11 +108,16 @@ impl Cluster {
         let (Via::Outgoing(peer), Body::Pong(_)) = (via, &message.body) else { return };
         let needs_grant = self.has_voter_config() && self.nodes.me().owns_slots();
         let consents = |header: LeaseHeader| if needs_grant { header.is_granted } else { !header.needs_new_epoch };
-        if let Some(Reservation { ballot, .. }) = &mut self.migrations.reservation
-            && message.current_epoch > ballot.epoch
-            && message.lease_header.is_none_or(consents)
-        {
-            ballot.consents.insert(peer);
+        let Some(reservation) =
+            self.migrations.reservation.as_mut().filter(|it| message.current_epoch > it.ballot.epoch)
+        else {
+            return;
+        };
+        if message.lease_header.is_none_or(consents) {
+            reservation.ballot.consents.insert(peer);
+        }
+        if message.master == Some(self.nodes.me().id) {
+            reservation.replicas.insert(peer);
         }
     }
 }

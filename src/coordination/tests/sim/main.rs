@@ -20,6 +20,7 @@ mod scenarios;
 mod second_master;
 mod sentinel;
 mod sentinel_votes;
+mod slot_assignments;
 mod slow_disks;
 mod slow_nodes;
 mod voter_sets;
