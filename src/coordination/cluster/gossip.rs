@@ -197,6 +197,10 @@ impl Cluster {
         if !replica.supports_extensions() || replica.master != Some(MYSELF) {
             return None;
         }
+        // A restarted master derives its open slots from files that may be outdated, and this replica may replace it.
+        if self.may_have_old_data() && replica.lease_header.is_some_and(|header| header.has_synced) {
+            return None;
+        }
         let named = |is_migrating: bool| {
             move |(slot, other): (&Slot, &Peer)| SlotMigration {
                 slot: *slot,

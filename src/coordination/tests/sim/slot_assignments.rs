@@ -4,7 +4,7 @@ use redstart_coordination::cluster::Slot;
 use redstart_coordination::cluster::admin::SetSlotAction;
 use redstart_coordination::cluster::slot_assignment::Readiness;
 
-use crate::message_filters::any;
+use crate::message_filters::{any, pong};
 use crate::scenarios::seeds;
 use crate::world::World;
 
@@ -126,4 +126,20 @@ fn target_that_is_replaced_before_it_has_the_slot_follows_its_successor() {
         world.run(40 * TIMEOUT);
         assert!(is_master(&world, replica) && !is_master(&world, TARGET));
     }
+}
+
+#[test]
+fn restarted_master_passes_on_its_open_slots_only_if_it_keeps_its_role() {
+    let (mut world, replica) = migrating_cluster(3, 1);
+    let imports = |world: &World, node: usize| world.nodes[node].core.owners().importing.contains_key(&slot(2));
+    // Without its replica's answer, the master cannot end the comparison of their data.
+    world.restart(TARGET);
+    world.hold_rules.push((replica, TARGET, pong));
+    world.wait("the comparison begins", TIMEOUT, 1, |w| w.nodes[TARGET].core.may_have_old_data());
+    world.apply(TARGET, |core, _| core.claim_slots_with_keys(&std::iter::once(slot(2)).collect()));
+    world.run(1_000);
+    assert!(world.nodes[TARGET].core.may_have_old_data() && imports(&world, TARGET) && !imports(&world, replica));
+    world.release_held(TARGET);
+    world.until("the master continues", TIMEOUT, |w| !w.nodes[TARGET].core.may_have_old_data());
+    world.until("the replica learns of the slot", TIMEOUT, |w| imports(w, replica) || is_master(w, replica));
 }
