@@ -1,12 +1,12 @@
 //! New epochs, and the ballots in which a quorum confirms them.
 //!
-//! Elections, changes of the voters and atomic slot migrations all open a `Ballot`, send its epoch to the voters, and
-//! use that epoch once a quorum has consented. They differ only in the message that carries the consent. Admin commands
+//! Elections, changes of the voters and slot migrations all open a `Ballot`, send its epoch to the voters, and use
+//! that epoch once a quorum has consented. They differ only in the message that carries the consent. Other admin commands
 //! and epoch collisions use `new_epoch` without a ballot, as in Redis.
 //!
 //! Invariants: a node asks for consent only in an epoch that it has opened, and never uses a lower epoch than one in
-//! which it has received consent. A master's config epoch never decreases, and rises without a vote or an admin command
-//! only while no replica can be replacing that master.
+//! which it has received consent. Only CLUSTER RESET HARD lowers a master's config epoch. The epoch rises without a vote
+//! or an admin command only while no replica can be replacing that master.
 //!
 //! Counterpart in C Redis: `failover_auth_epoch`, `clusterBumpConfigEpochWithoutConsensus`.
 
@@ -61,16 +61,20 @@ impl Cluster {
         self.nodes.iter().map(|(_, node)| node.config_epoch).max().unwrap_or(0)
     }
 
+    pub(super) fn newest_epoch(&self) -> u64 {
+        self.current_epoch.max(self.highest_config_epoch())
+    }
+
     /// Raises the current epoch to `step` above every known epoch, and returns it. The caller persists it.
     pub(super) fn new_epoch(&mut self, step: u64) -> u64 {
-        self.current_epoch = self.current_epoch.max(self.highest_config_epoch()) + step;
+        self.current_epoch = self.newest_epoch() + step;
         self.current_epoch
     }
 
     /// Returns true if the epoch of this node's next ballot is durable, and otherwise begins to make it so. A candidate
     /// calls this first, so that a node whose disk hangs does not use up the votes that another replica needs.
     pub(super) fn reserve_epochs(&mut self, facts: &Facts) -> bool {
-        let highest = self.current_epoch.max(self.highest_config_epoch());
+        let highest = self.newest_epoch();
         let reserved = self.reserved_epochs.filter(|reserved| reserved.last > highest).unwrap_or_else(|| {
             ReservedEpochs { last: highest + RESERVED_EPOCHS, since: facts.now, sequence: self.storage.request_sync() }
         });
@@ -97,6 +101,7 @@ impl Cluster {
     pub(super) fn open_ballot(&mut self, facts: &Facts, step: u64) -> Ballot {
         self.push_action(Action::SaveConfig { sync: false });
         let epoch = self.new_epoch(step);
+        debug_assert!(epoch > self.highest_config_epoch());
         let (now, config_version) = (facts.now, self.voters.config.version);
         Ballot { epoch, opened_at: now, requested_at: now, config_version, consents: BTreeSet::new() }
     }
@@ -135,6 +140,7 @@ impl Cluster {
 
     /// Returns true if the nodes that have consented form a quorum together with those that satisfy `is_assumed`.
     pub(super) fn has_consent(&self, ballot: &Ballot, is_assumed: impl Fn(Peer) -> bool) -> bool {
+        debug_assert!(ballot.epoch <= self.current_epoch, "the ballot's epoch has not been opened");
         if self.has_voter_config() {
             return self.is_quorum_of(&self.voters.config, &ballot.consents, is_assumed);
         }

@@ -1,8 +1,10 @@
 //! The cluster bus: connections, message I/O, and execution of the core's actions.
 //!
-//! Invariants: all pending actions are executed, in order, before the core receives the next message. Only actions that
-//! change the dataset or the role are deferred while an execution unit is open. A message that depends on nodes.conf is
-//! not sent until the file is written. If the write fails, the node sends nothing, and may be failed over.
+//! The actions are executed in order after each input. Only those that change the dataset or the role are deferred while
+//! an execution unit is open. A message that depends on nodes.conf is not sent until the file is written. If a required
+//! write fails, the remaining actions wait, and the node may be failed over.
+//!
+//! Invariant: the core receives no message while the node waits for its disk.
 //!
 //! Counterpart in C Redis: `clusterReadHandler`, `clusterLinkConnectHandler`, `clusterBeforeSleep`.
 
@@ -18,6 +20,7 @@ use redstart_os::net::{Listener, Stream};
 use redstart_store::config::{Config, MasterAddr};
 
 use crate::cluster::keys::slots_to_keep;
+use crate::cluster::save::FileState;
 use crate::cluster::{ClusterNode, Incoming, secret, slot_migration};
 use crate::exec::execution_unit::Deferred;
 use crate::exec::pause::{PausePurpose, PauseScope};
@@ -64,15 +67,15 @@ impl ClusterNode {
     pub(crate) fn listener_count(&self) -> usize {
         self.listeners.len()
     }
+}
 
-    /// Queues a message until nodes.conf is written. A broadcast PONG replaces an earlier one to the same peers.
-    fn hold_back(&mut self, to: To, message: Box<Message>) {
-        let is_broadcast = |to: &To, message: &Message| matches!((to, &message.body), (To::Peers(_), Body::Pong(_)));
-        if is_broadcast(&to, &message) {
-            self.held_back.retain(|(before, queued)| *before != to || !is_broadcast(before, queued));
-        }
-        self.held_back.push((to, message));
+/// Queues a message until nodes.conf is written. A broadcast PONG replaces an earlier one to the same peers.
+fn hold_back(held_back: &mut Vec<(To, Box<Message>)>, to: To, message: Box<Message>) {
+    let is_broadcast = |to: &To, message: &Message| matches!((to, &message.body), (To::Peers(_), Body::Pong(_)));
+    if is_broadcast(&to, &message) {
+        held_back.retain(|(before, queued)| *before != to || !is_broadcast(before, queued));
     }
+    held_back.push((to, message));
 }
 
 /// Returns the address to which a replica connects. `tls-replication` selects the port, whether or not the bus uses
@@ -265,7 +268,7 @@ impl Server {
         }
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return false };
-        if node.waits_for_disk || [DROP_ALL, message.body.kind().index() as i64].contains(&node.drop_filter) {
+        if node.waits_for_disk() || [DROP_ALL, message.body.kind().index() as i64].contains(&node.drop_filter) {
             return true;
         }
         if !is_outside_unit && matches!(message.body, Body::ManualFailover) {
@@ -297,6 +300,7 @@ impl Server {
         }
         node.end_plain_links_if_closed(&mut self.links);
         node.received[message.body.kind().index()] += 1;
+        debug_assert!(!node.waits_for_disk());
         node.core.on_message(&facts, via, message);
         node.confirm_sender(is_tls, key, via, message);
         // The outgoing link may have been opened before the sender had a key.
@@ -313,7 +317,7 @@ impl Server {
 
     /// Executes the I/O actions that the cluster state machine has queued.
     pub fn run_cluster_actions(&mut self) {
-        if self.cluster.as_ref().is_some_and(|node| node.waits_for_disk) {
+        if self.cluster.as_ref().is_some_and(|node| node.waits_for_disk()) {
             return;
         }
         loop {
@@ -329,9 +333,11 @@ impl Server {
                 Action::ConnectByName(peer) => self.connect_node(peer, Destination::Hostname),
                 Action::ProbeHostname(peer) => self.connect_node(peer, Destination::HostnameProbe),
                 Action::Disconnect(peer) => node.close_outgoing(&mut self.net, &mut self.links, peer),
-                Action::Send(to, message) if node.is_config_dirty => node.hold_back(to, message),
-                Action::Send(to, message) => self.send_message(&to, &message),
-                Action::SaveConfig { sync: false } => node.is_config_dirty = true,
+                Action::Send(to, message) => match &mut node.file_state {
+                    FileState::Outdated { held_back } => hold_back(held_back, to, message),
+                    FileState::Current => self.send_message(&to, &message),
+                },
+                Action::SaveConfig { sync: false } => node.file_state.mark_outdated(),
                 Action::SaveConfig { sync: true } | Action::BeginSync => {
                     let saved = match action {
                         Action::BeginSync => self.begin_cluster_sync(),
@@ -398,6 +404,8 @@ impl Server {
         let Some(node) = &self.cluster else { return };
         let Some(other) = node.core.nodes().get(peer) else { return };
         let tls = node.secret.connector(&self.config, &self.tls, other, is_paired);
+        let is_protected = tls.as_ref().is_some_and(|connector| !connector.is_optional);
+        debug_assert!(is_protected || node.secret.required_acceptor().is_none(), "a plain link in protected mode");
         let (Some(link), Some(node)) = (self.open_bus_link(peer, destination, tls), &mut self.cluster) else { return };
         if matches!(destination, Destination::HostnameProbe) {
             node.probes.add(&mut self.net, &mut self.links, peer, link);

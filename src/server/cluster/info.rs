@@ -29,7 +29,7 @@ impl super::ClusterNode {
     /// Returns true if `cluster_state` is `ok`. As in request routing, the cluster also counts as down while nodes.conf
     /// cannot be written. It also counts as down on a master whose group cannot hold an election.
     pub fn is_state_ok(&self) -> bool {
-        self.core.state().is_ok && !self.waits_for_disk && !self.core.is_group_election_blocked()
+        self.core.state().is_ok && !self.waits_for_disk() && !self.core.is_group_election_blocked()
     }
 }
 
@@ -79,6 +79,7 @@ impl Server {
         line("cluster_voters_reachable", reachable as u64);
         line("cluster_failover_possible", u64::from(core.failover_blocker(&facts).is_none()));
         line("cluster_masters_without_replicas", count_masters_without_replicas(nodes) as u64);
+        debug_assert!(text.lines().all(|line| line.matches(':').count() == 1 && !line.contains(' ')));
         format!("cluster_state:{}\r\n{text}", if node.is_state_ok() { "ok" } else { "fail" })
     }
 }

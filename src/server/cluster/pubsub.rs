@@ -2,7 +2,7 @@
 //!
 //! Forwards published messages to other nodes, and unsubscribes clients from shard channels whose slot has moved.
 //!
-//! Invariant: a client receives the `sunsubscribe` message before any later reply.
+//! Invariant: the `sunsubscribe` message is queued between execution units, so it precedes any later reply.
 //!
 //! Counterpart in C Redis: `clusterPropagatePublish`, `removeChannelsInSlot`.
 
@@ -16,13 +16,14 @@ impl Server {
     pub fn publish_to_cluster(&mut self, is_sharded: bool, channel: &[u8], message: &[u8]) {
         let facts = self.cluster_facts();
         // The bus is suspended while nodes.conf cannot be written. Drop the message instead of delivering it late.
-        let Some(node) = self.cluster.as_mut().filter(|node| !node.waits_for_disk) else { return };
+        let Some(node) = self.cluster.as_mut().filter(|node| !node.waits_for_disk()) else { return };
         node.core.publish(&facts, is_sharded, channel, message);
         self.run_cluster_actions();
     }
 
     /// Unsubscribes and notifies the subscribers of shard channels that this shard no longer owns.
     pub(super) fn leave_lost_channels(&mut self) {
+        debug_assert!(!self.exec.units.is_open());
         let Some(node) = &self.cluster else { return };
         let own = Some(node.core.shard_master());
         let is_lost = |name: &&[u8]| node.core.owners().of(Slot::of(name)) != own;

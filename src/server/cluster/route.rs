@@ -1,10 +1,10 @@
 //! Request routing: decides whether this node serves a request or redirects it.
 //!
 //! Finds the slot of a request's keys, and returns MOVED, ASK, TRYAGAIN, CROSSSLOT or CLUSTERDOWN if the request cannot
-//! be served here.
+//! be served here. Routing changes nothing, so a request is served as a whole or not at all. The error texts match Redis
+//! 7.0, because clients parse them.
 //!
-//! Invariants: a request is either served as a whole or changes nothing. The error texts match Redis 7.0, because
-//! clients parse them.
+//! Invariant: a master never redirects a client to itself with MOVED.
 //!
 //! Counterpart in C Redis: `getNodeByQuery`, `clusterRedirectClient`.
 
@@ -99,7 +99,7 @@ impl ClusterNode {
     /// Returns true if the cluster is up and this node has no slot in the migrating or importing state.
     fn is_stable(&self) -> bool {
         let owners = self.core.owners();
-        self.core.state().is_ok && !self.waits_for_disk && owners.migrating.is_empty() && owners.importing.is_empty()
+        self.core.state().is_ok && !self.waits_for_disk() && owners.migrating.is_empty() && owners.importing.is_empty()
     }
 }
 
@@ -285,7 +285,8 @@ impl Server {
         // Do not reject a write during these two pauses: it is postponed, and routed again when the pause ends.
         let is_held = self.pause.is_on_for(PausePurpose::Majority) || self.pause.is_on_for(PausePurpose::Failover);
         let may_write = is_held || node.core.may_write(self.clock.mono_ms());
-        let is_up = node.core.state().is_ok && !node.waits_for_disk && (owner != MYSELF || !route.writes || may_write);
+        let is_up =
+            node.core.state().is_ok && !node.waits_for_disk() && (owner != MYSELF || !route.writes || may_write);
         match () {
             () if is_up => Ok(()),
             () if route.is_channel && self.config.cluster_allow_pubsubshard_when_down => Ok(()),
@@ -340,6 +341,7 @@ impl Server {
 
     /// Returns the error reply for a redirection.
     pub(super) fn redirection(&self, why: Redirect, client: ClientTransport) -> CmdError {
+        debug_assert!(!matches!(why, Redirect::Moved(_, MYSELF)));
         let to = |word: &str, slot: Slot, peer: Peer| match self.cluster.as_ref().and_then(|n| n.core.nodes().get(peer))
         {
             Some(node) if !node.is_displaced() => {
