@@ -239,7 +239,7 @@ fn redis_is_explained_as_far_as_it_reports() {
     assert!(report.contains("does not report stalls from fsyncs"), "{report}");
     assert!(!report.split("good answers").nth(1).unwrap().contains("disk"), "{report}");
     check_everywhere(&server, "fork", "a fork", || drop(client.call(&["BGSAVE"])));
-    check_everywhere(&server, "script", "EVAL local", || drop(client.call(&["EVAL", SPIN, "1", "jobs", "300"])));
+    check_everywhere(&server, "script", "EVAL \"local", || drop(client.call(&["EVAL", SPIN, "1", "jobs", "300"])));
     client.call(&["CONFIG", "SET", "latency-monitor-threshold", "10"]);
     check_everywhere(&server, "fsync", "an fsync of the AOF", || drop(client.call(&["INCR", "orders"])));
 }

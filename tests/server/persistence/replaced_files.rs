@@ -213,12 +213,15 @@ fn presync_copy_survives_a_rename_that_succeeds_and_reports_an_error() {
     let Some(control) = Control::new() else { return };
     let (master, server) = (new_master(), control.start(TempDir::new(), "save 3600 1\nrepl-diskless-load swapdb\n"));
     send(server.client(), "SET a 1;SAVE");
-    let snapshot = fs::read(server.dir().join("dump.rdb")).unwrap();
     control.dir.write("no-links", "");
     control.dir.write("fault", "0 1 rename *.presync-*");
     replace_data(server.port, &master);
     control.assert_fault_occurred();
-    assert_eq!(fs::read(server.client().info("presync_copy_path")).unwrap(), snapshot);
+    let restored = TempDir::new();
+    fs::copy(server.client().info("presync_copy_path"), restored.join("dump.rdb")).unwrap();
+    let restored = start(restored, "");
+    assert_eq!(restored.client().call(&["KEYS", "*"]).list(), [bulk("a")]);
+    assert_eq!(restored.client().call(&["GET", "a"]), bulk("1"));
 }
 
 /// Covers the three manifests of a rewrite, with and without the possibility to read them back.

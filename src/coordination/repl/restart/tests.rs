@@ -1,3 +1,5 @@
+//! Tests the decisions of a master that has restarted after a crash.
+
 use super::Verdict::*;
 use super::*;
 
