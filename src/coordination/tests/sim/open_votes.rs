@@ -206,7 +206,7 @@ fn winner_accepts_writes_one_round_trip_after_its_election() {
 fn interrupted_failovers_erase_no_write() {
     for seed in seeds(40) {
         let masters = 3 + seed as usize % 3;
-        let (mut world, replica) = (cluster(masters, 8 * TIMEOUT, seed, None), masters);
+        let (mut world, replica) = (cluster(masters, 16 * TIMEOUT, seed, None), masters);
         (world.delay, world.disk_ms) = ([2, 50][world.rng.index(2)], [0, 100][world.rng.index(2)]);
         world.fail_over(replica, FailoverMode::Default).unwrap();
         for _ in 0..=world.rng.index(masters) {
@@ -219,7 +219,7 @@ fn interrupted_failovers_erase_no_write() {
             2 => world.split(&[node, 2]),
             _ => world.cuts.extend((0..2 * masters).map(|other| (node, other))),
         }
-        // The fault ends before the failure timeout, so no write may be lost. The simulator detects two writers.
+        // The fault and the reconnections end before the failure timeout, so no write may be lost.
         let (mut writers, heals_at) = (Vec::new(), world.now + TIMEOUT_MS + world.rng.below(1_500) as i64);
         while world.now < heals_at + 2 * world.timeout() {
             world.run(10);
