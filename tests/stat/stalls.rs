@@ -99,7 +99,7 @@ fn slow_command_is_named_with_its_key_and_client() {
     let mut client = server.client();
     client.call(&["CLIENT", "SETNAME", "billing"]);
     client.call(&["SADD", "text:a,b", &"k".repeat(400_000)]);
-    let words = format!("SSCAN on key text:a,b from 127.0.0.1:{} (billing) delayed", client.port());
+    let words = format!("SSCAN on key text:a,b from 127.0.0.1:{} (billing) stalled", client.port());
     check_everywhere(&server, "command", &words, || {
         drop(client.call(&["SSCAN", "text:a,b", "0", "MATCH", &slow_pattern(0)]))
     });
@@ -196,11 +196,67 @@ fn wait_for_the_cpu_is_named() {
 #[test]
 fn stopped_process_has_an_unknown_cause() {
     let server = Server::start();
-    check_everywhere(&server, "unknown", "an unknown cause", || {
+    check_everywhere(&server, "unknown", "the server stalled for", || {
         server.signal(Signal::SIGSTOP);
         thread::sleep(Duration::from_millis(500));
         server.signal(Signal::SIGCONT);
     });
+}
+
+#[test]
+fn pause_under_load_is_not_blamed_on_a_command() {
+    let server = Server::with_config("save \"\"\n");
+    let mut writer = server.client();
+    writer.send(&["CLIENT", "REPLY", "OFF"]);
+    for _ in 0..10 {
+        writer.send_raw("SET key value\r\n".repeat(20_000).as_bytes());
+        thread::sleep(Duration::from_millis(2));
+        server.signal(Signal::SIGSTOP);
+        thread::sleep(Duration::from_millis(400));
+        server.signal(Signal::SIGCONT);
+    }
+    let section = server.client().call(&["INFO", "stalls"]).text();
+    let us = |line: &str| line.split(',').find_map(|part| part.strip_prefix("usec=")?.parse::<u64>().ok());
+    let pauses: Vec<&str> = section.lines().filter(|line| us(line) >= Some(300_000)).collect();
+    assert!(!pauses.is_empty() && pauses.iter().all(|line| !line.contains("cause=command")), "{section}");
+}
+
+#[test]
+fn end_of_a_full_sync_is_a_stall_of_loading_and_no_warning() {
+    let master = Server::with_config("save \"\"\nrepl-diskless-sync-delay 0\n");
+    master.client().call(&["MSET", "a", "1", "b", "2"]);
+    let replica = Server::with_config("save \"\"\nkey-load-delay 200000\n");
+    let mut client = replica.client();
+    client.call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    wait_until("the sync", || client.call(&["INFO", "replication"]).text().contains("master_link_status:up"));
+    wait_until("the stall", || client.call(&["INFO", "stalls"]).text().contains("cause=loading"));
+    let report = doctor(&replica);
+    assert!(!report.contains("warning loading"), "{report}");
+}
+
+#[test]
+fn redis_calls_that_the_slow_log_lacks_are_reported() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    let mut command = Command::new(redis);
+    command.args(["--save", "", "--enable-debug-command", "yes", "--slowlog-max-len", "2"]);
+    let server = Server::from_command(TempDir::new(), &mut command).ok().expect("the server starts");
+    let mut client = server.client();
+    client.call(&["DEBUG", "SLEEP", "0.011"]);
+    client.call(&["MULTI"]);
+    for _ in 0..100 {
+        client.call(&["DEBUG", "SLEEP", "0.004"]);
+    }
+    client.call(&["EXEC"]);
+    let report = doctor(&server);
+    assert!(report.contains("warning command: EXEC stalled the server for at least"), "{report}");
+
+    // The histogram ends at one second, and the later calls displace this one from the slow log.
+    client.call(&["EVAL", SPIN, "0", "2100"]);
+    for _ in 0..2 {
+        client.call(&["DEBUG", "SLEEP", "0.011"]);
+    }
+    let report = doctor(&server);
+    assert!(report.contains("warning script: EVAL stalled the server for at least 2"), "{report}");
 }
 
 /// Forwards one connection to `server`, delays each PING, and returns the port.

@@ -313,6 +313,7 @@ impl Server {
         self.persistence.async_loading = false;
         self.exec.set_flag(SlowPathFlags::LOADING, false);
         self.exec.set_flag(SlowPathFlags::ASYNC_LOADING, false);
+        self.diagnostics.stalls.note_end_of_load();
         self.clock.refresh();
     }
 

@@ -80,9 +80,25 @@ fn remedy(cause: Cause, info: &Info) -> &'static str {
         Cause::Script => "do less work in one call of the script",
         Cause::Queue => "send shorter pipelines, or spread the load over more servers",
         Cause::Cpu => "move other work off the server's machine, or give the server more CPU time",
-        Cause::Loading => "wait until the data is loaded",
+        Cause::Loading => "these stalls end when the data is loaded",
         Cause::Unknown => "check the server's log, and whether its process or machine was paused or swapping",
     }
+}
+
+/// Returns the remedy for a slow call of a command to which the general one does not apply.
+fn command_remedy(command: &str) -> Option<&'static str> {
+    Some(match command.split('|').next()? {
+        "save" => "use BGSAVE, which writes the snapshot in the background",
+        "del" => "use UNLINK, which frees the memory in the background",
+        "flushall" | "flushdb" => "add ASYNC, which frees the memory in the background",
+        "exec" => "put fewer or quicker commands into one transaction",
+        "migrate" => "move fewer or smaller keys in one call, and check the target and the network to it",
+        "sync" | "psync" => "raise repl-backlog-size, so that replicas need fewer full syncs",
+        "acl" | "cluster" | "config" | "debug" | "function" | "module" | "replicaof" | "shutdown" | "slaveof" => {
+            "run this administrative command when the server has little traffic"
+        }
+        _ => return None,
+    })
 }
 
 /// Describes a call, as in `SORT on key big from 10.0.0.7:51234 (worker)`.
@@ -108,11 +124,17 @@ pub fn explain(stall: &Stall, info: &Info) -> Explanation {
         (None, Cause::Queue) => format!("a queue of {} commands", stall.commands),
         (None, cause) => subject(cause).to_owned(),
     };
-    let mut what = format!("{subject} delayed clients for {}", duration(stall.us as f64));
+    // A call without a time comes from a histogram, which gives only a lower bound.
+    let bound = if stall.call.is_some() && stall.unix_ms == 0 { "at least " } else { "" };
+    let mut what = match stall.cause {
+        Cause::Unknown => format!("the server stalled for {}", duration(stall.us as f64)),
+        _ => format!("{subject} stalled the server for {bound}{}", duration(stall.us as f64)),
+    };
     if stall.cause != Cause::Cpu && stall.cpu_wait_us >= stall.us.div_ceil(4).max(1) {
         what += &format!(", including a wait of {} for the CPU", duration(stall.cpu_wait_us as f64));
     }
-    Explanation { word: stall.cause.name(), what, remedy: remedy(stall.cause, info) }
+    let specific = stall.call.as_ref().and_then(|call| command_remedy(&call.command));
+    Explanation { word: stall.cause.name(), what, remedy: specific.unwrap_or_else(|| remedy(stall.cause, info)) }
 }
 
 /// Returns the seconds since a stall by the server's clock, or `None` if its time is unknown.
@@ -127,6 +149,10 @@ pub fn summary(sample: &Sample) -> Vec<(Cause, Verdict)> {
     let mut by_cause: BTreeMap<Cause, Vec<&Stall>> = BTreeMap::new();
     for stall in sample.stalls.all().filter(|stall| age_s(stall, info).is_none_or(|age| age < AGE_MAX_S)) {
         by_cause.entry(stall.cause).or_default().push(stall);
+    }
+    // A finished load needs no action.
+    if !info.is("loading", "1") && !info.is("async_loading", "1") {
+        by_cause.remove(&Cause::Loading);
     }
     let finding = |stalls: Vec<&Stall>| {
         let longest = *stalls.iter().max_by_key(|stall| stall.us)?;
@@ -150,6 +176,23 @@ pub fn summary(sample: &Sample) -> Vec<(Cause, Verdict)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stat::metrics::tests::two_samples;
+
+    #[test]
+    fn stall_of_a_load_is_reported_only_during_the_load() {
+        let stall = "stall1:cause=loading,time_ms=0,usec=500000";
+        let findings = two_samples(&format!("loading:1 {stall}"), &format!("loading:0 {stall}"))
+            .map(|sample| summary(&Sample { stalls: StallHistory::from_section(sample.info.clone()), ..sample }).len());
+        assert_eq!(findings, [1, 0]);
+    }
+
+    #[test]
+    fn stall_remedy_fits_the_command() {
+        for (command, advice) in [("save", "BGSAVE"), ("del", "UNLINK"), ("config|set", "traffic"), ("keys", "SCAN")] {
+            let stall = Stall::parse(&format!("cause=command,time_ms=1,usec=500000,command={command}")).unwrap();
+            assert!(explain(&stall, &Info::default()).remedy.contains(advice), "{command}");
+        }
+    }
 
     #[test]
     fn slow_fork_remedy_recommends_huge_pages_where_they_are_unused() {

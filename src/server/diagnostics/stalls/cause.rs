@@ -21,8 +21,8 @@ pub struct CpuUse {
 pub struct LongestCall {
     pub cause: Cause,
     pub us: u64,
-    /// True if the command does little work, whatever the data.
-    pub is_fast: bool,
+    /// True if the command waits by design, for example for a disk or for another server.
+    pub may_wait: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,8 +56,10 @@ impl Measurements {
         let has_run = |divisor: u64| self.cpu.is_none_or(|cpu| cpu.ran_at_most_us >= self.us / divisor);
         let is_queue = self.commands > 1
             && (explains(self.serving_us) || explains(self.commands.saturating_mul(ORDINARY_COMMAND_US)));
+        // The CPU time can include up to one threshold from before the stall.
+        let has_worked = has_run(4) || starved.is_some_and(|cpu| cpu.ran_at_most_us >= 2 * THRESHOLD_US);
         match self.call {
-            Some(call) if explains(call.us) && (!call.is_fast || has_run(4)) => call.cause,
+            Some(call) if explains(call.us) && (call.may_wait || has_worked) => call.cause,
             _ if starved.is_some() => Cause::Cpu,
             _ if self.is_loading => Cause::Loading,
             _ if is_queue && has_run(3) => Cause::Queue,
@@ -79,16 +81,18 @@ mod tests {
 
     #[test]
     fn stall_is_blamed_on_a_command_only_if_that_was_slow_itself() {
-        let call = |is_fast| Some(LongestCall { cause: Cause::Command, us: 99_000, is_fast });
-        for (ran, waited, is_fast, expected) in [
+        let call = |may_wait| Some(LongestCall { cause: Cause::Command, us: 99_000, may_wait });
+        for (ran, waited, may_wait, expected) in [
             (99, 0, false, Cause::Command),
             (30, 70, false, Cause::Command),
             (2, 98, false, Cause::Cpu),
-            (0, 0, false, Cause::Command),
-            (0, 0, true, Cause::Unknown),
+            (21, 79, false, Cause::Command),
+            (10, 80, false, Cause::Cpu),
+            (10, 0, false, Cause::Unknown),
+            (0, 0, true, Cause::Command),
             (99, 0, true, Cause::Command),
         ] {
-            assert_eq!(Measurements { call: call(is_fast), ..stall(ran, waited) }.cause(), expected, "{ran} {waited}");
+            assert_eq!(Measurements { call: call(may_wait), ..stall(ran, waited) }.cause(), expected, "{ran} {waited}");
         }
         let timed_us = [90_000, 0, 0, 0, 0, 0];
         assert_eq!(Measurements { call: call(false), timed_us, ..stall(99, 0) }.cause(), Cause::Fork);

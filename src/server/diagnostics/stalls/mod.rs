@@ -15,7 +15,7 @@ mod log;
 use redstart_os::sys::clock::{ns_to_ticks, ticks_to_ns, wall_us};
 use redstart_os::sys::scheduler::{ThreadStats, ThreadTimes};
 use redstart_script::cache::{digest, format_digest};
-use redstart_store::command::spec::{FAST, extract_keys};
+use redstart_store::command::spec::{ADMIN, extract_keys};
 use redstart_store::metrics::stall::{Cause, SlowCall, Stall, THRESHOLD_US};
 
 use self::cause::{CpuUse, LongestCall, Measurements};
@@ -44,6 +44,8 @@ pub struct Stalls {
     began: u64,
     timed_us_before: TimedTotals,
     commands_before: u64,
+    /// True if a load has ended in the current iteration.
+    has_loaded: bool,
     longest_call: Option<(LongestCall, Box<SlowCall>)>,
     scheduler: ThreadStats,
     /// The last reading of the scheduler statistics, and its tick count.
@@ -75,6 +77,11 @@ impl Stalls {
         if us >= THRESHOLD_US {
             self.due = 0;
         }
+    }
+
+    /// Reports the end of a load, so that its last part is not taken for a stall with an unknown cause.
+    pub fn note_end_of_load(&mut self) {
+        self.has_loaded = true;
     }
 
     /// Returns the use of the CPU from the tick count `from` until `now`.
@@ -150,7 +157,7 @@ impl Server {
         if now >= stalls.due {
             stalls.examine_sleep(slept_at, now, timeout_us);
         }
-        (stalls.began, stalls.timed_us_before) = (now, stalls.timed_us);
+        (stalls.began, stalls.timed_us_before, stalls.has_loaded) = (now, stalls.timed_us, false);
         stalls.commands_before = self.stats.commands_processed;
     }
 
@@ -173,7 +180,9 @@ impl Server {
             commands: self.stats.commands_processed.saturating_sub(stalls.commands_before),
             serving_us: us_between(stalls.began, self.exec.last_ticks()),
             cpu,
-            is_loading: self.exec.has_flag(SlowPathFlags::LOADING),
+            is_loading: stalls.has_loaded
+                || self.exec.has_flag(SlowPathFlags::LOADING)
+                || self.exec.has_flag(SlowPathFlags::ASYNC_LOADING),
         };
         stalls.record(&measured, details);
     }
@@ -187,7 +196,9 @@ impl Server {
         if us < CALL_MIN_US || longest.is_some_and(|(longest, _)| us < to_beat(longest)) {
             return;
         }
-        let longest = LongestCall { cause: Cause::of_command(spec.name), us, is_fast: spec.flags.has(FAST) };
+        // Administrative commands, such as SAVE, CONFIG and DEBUG, use files or sleep. A flush can do so too.
+        let may_wait = spec.flags.has(ADMIN) || matches!(spec.name, "migrate" | "flushall" | "flushdb");
+        let longest = LongestCall { cause: Cause::of_command(spec.name), us, may_wait };
         let shortened = |bytes: &[u8]| truncate_arg(bytes, NAME_LEN_MAX);
         let argument = |at: usize| call.args.iter().nth(at).unwrap_or_default();
         let mut details = SlowCall { command: spec.name.to_owned(), ..SlowCall::default() };
