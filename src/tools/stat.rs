@@ -23,6 +23,7 @@ mod latency;
 mod memory;
 mod metrics;
 mod options;
+mod own_calls;
 mod printable;
 mod prometheus;
 mod sample;

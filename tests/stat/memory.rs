@@ -91,6 +91,16 @@ fn keys_divides_the_memory_of_redis() {
     let server = server.unwrap_or_else(|(_, ended)| panic!("{}", ended.output));
     add_sessions(&mut server.client());
     check_sessions(&server);
+
+    // Redis estimates a list from its first elements.
+    let sessions = Breakdown::of(&address(&server)).bytes("session:*");
+    repeat(&mut server.client(), 20_040, "'RPUSH', 'jobs', string.rep('j', i <= 40 and 1e5 or 100)");
+    for option in ["", "--exact "] {
+        let breakdown = Breakdown::of(&format!("{option}{}", address(&server)));
+        assert!((breakdown.bytes("session:*") / sessions - 1.0).abs() < 0.03, "{}", breakdown.0);
+        assert!((breakdown.bytes("jobs") / 6.6e6 - 1.0).abs() < 0.15, "{}", breakdown.0);
+        assert_eq!(breakdown.0.contains("collections"), option.is_empty(), "{}", breakdown.0);
+    }
 }
 
 #[test]
@@ -202,7 +212,8 @@ fn page_shows_the_memory_by_prefix() {
     client.call(&["SET", "later:1", "value"]);
     browser.wait_for("#memory .prefixes", "later:*");
     assert!(!browser.text("#memory").contains("session"));
-    drop(replica);
-    browser.wait_for("#memory .note", "no answer from 1 server");
+    browser.wait_for("#memory header", "in total");
+    drop(master);
+    browser.wait_for("#memory header", "on only 1 replica");
     assert_eq!(browser.errors, [""; 0]);
 }

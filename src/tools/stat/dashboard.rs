@@ -142,14 +142,14 @@ impl Dashboard {
         let with_data = || members.iter().filter(|member| is_alive(member) && !member.is_sentinel());
         if let Some(workers) = &mut self.hot_keys {
             workers.forget_restarted(members);
-            workers.update(with_data().map(|member| &member.server), HotKeys::new);
+            workers.inspect(with_data(), HotKeys::new);
         }
         if let Some(workers) = &mut self.big_keys {
             // Replicas have the keys of their masters, so they are scanned only if no master is monitored.
             let has_master = members.iter().any(Member::is_master);
             let scanned = with_data().filter(|member| member.is_master() || !has_master);
             workers.forget_restarted(members);
-            workers.update(scanned.map(|member| &member.server), BigKeys::new);
+            workers.inspect(scanned, BigKeys::new);
         }
     }
 }

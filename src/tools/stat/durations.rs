@@ -26,6 +26,12 @@ pub fn is_monitoring_command(command: &str) -> bool {
 }
 
 impl Durations {
+    /// Removes the commands for which `is_omitted` returns true.
+    pub fn without(mut self, is_omitted: impl Fn(&str) -> bool) -> Durations {
+        self.0.retain(|name, _| !is_omitted(name));
+        self
+    }
+
     /// Parses the reply of LATENCY HISTOGRAM. Returns `None` for any other reply.
     pub fn parse(reply: &[Element<'_>]) -> Option<Durations> {
         let mut elements = reply.iter();

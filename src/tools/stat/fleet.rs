@@ -6,10 +6,12 @@
 //! Invariants: a hanging server does not block the others. After the round's time limit, it counts as unreachable until
 //! its thread returns. The threads communicate only through channels.
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::own_calls::Ledger;
 use super::sample::{Cluster, Connection, Node, Sample, SampleOptions, writes_are_paused};
 use crate::connection::{Endpoint, Server};
 
@@ -23,6 +25,7 @@ pub struct Member {
     /// The cluster node id, if known.
     pub id: Option<String>,
     pub server: Server,
+    ledger: Arc<Ledger>,
     requests: Sender<SampleOptions>,
     /// The time at which the pending sample was requested, or `None` if no request is pending.
     requested_at: Option<Instant>,
@@ -58,7 +61,7 @@ impl Member {
 
     /// Returns a separate connection for additional commands.
     pub fn new_connection(&self) -> Connection {
-        Connection::new(self.server.clone())
+        Connection::with_ledger(self.server.clone(), Arc::clone(&self.ledger))
     }
 
     fn record(&mut self, result: Result<Sample, String>) {
@@ -115,7 +118,8 @@ impl Fleet {
             return;
         }
         let (requests, inbox) = channel();
-        let (results, own, mut conn) = (self.results.0.clone(), name.clone(), Connection::new(server.clone()));
+        let (results, own, ledger) = (self.results.0.clone(), name.clone(), Arc::<Ledger>::default());
+        let mut conn = Connection::with_ledger(server.clone(), Arc::clone(&ledger));
         // The sampling thread exits when this server's `Member` or the whole `Fleet` is dropped.
         thread::spawn(move || {
             while let Ok(wants) = inbox.recv() {
@@ -128,6 +132,7 @@ impl Fleet {
             name,
             id,
             server,
+            ledger,
             requests,
             requested_at: None,
             now: None,

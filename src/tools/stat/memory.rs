@@ -17,7 +17,7 @@ use redstart_store::metrics::memory::{Part, Parts, SEARCH_INDEXES_FIELD};
 use super::info::Info;
 use super::metrics::{Unit, format_short};
 use super::sample::{Connection, string_reply};
-use groups::{Name, Tally};
+use groups::{Groups, Name, Tally};
 pub use survey::{Effort, Survey};
 
 const PREFIX_ROWS_MAX: usize = 24;
@@ -25,6 +25,8 @@ const PREFIX_ROWS_MAX: usize = 24;
 const NOTABLE_SHARE: f64 = 0.02;
 /// Below this size for each server, its own small allocations can be the unexplained memory.
 const NOTABLE_BYTES: f64 = 1e6;
+/// A sampled collection keeps at least this share of its reported size, so that its row stays visible.
+const SAMPLED_SHARE_MIN: f64 = 0.01;
 
 /// Returns `INFO all` with the size of the search indexes, which Redis and older releases report only in `INFO search`.
 pub fn query_info(conn: &mut Connection) -> Result<Info, String> {
@@ -155,6 +157,32 @@ impl Breakdown {
         breakdown
     }
 
+    /// Shrinks `groups` to `bytes`. The sample or MEMORY USAGE has overestimated them, or keys have grown since INFO.
+    fn remove_excess(&mut self, groups: &mut Groups, bytes: f64, notable: f64) {
+        let excess = groups.bytes() - bytes;
+        let sampled: f64 = groups.0.values().map(|tally| tally.sampled_bytes).sum();
+        let intro = format!("The sizes of the keys exceed their memory by {}", format_short(Unit::Bytes, excess));
+        // Collections that are too small to explain most of the excess would vanish, although they may be correct.
+        if excess > bytes * NOTABLE_SHARE && sampled > excess / 2.0 {
+            let share = (excess / sampled).min(1.0 - SAMPLED_SHARE_MIN);
+            for tally in groups.0.values_mut().filter(|tally| tally.sampled_bytes > 0.0) {
+                tally.scale_bytes(1.0 - share * tally.sampled_bytes / tally.bytes);
+                tally.is_estimate = true;
+            }
+            self.notes.push(format!(
+                "{intro}. The server estimates a large collection from a few elements, so the rows with such \
+                 collections were reduced. redis-stat keys --exact measures all elements."
+            ));
+        } else if excess > notable.max(bytes * NOTABLE_SHARE) {
+            self.notes.push(format!("{intro}, so all prefixes were reduced. Keys may have grown in the meantime."));
+        }
+        let surveyed = groups.bytes();
+        for tally in groups.0.values_mut() {
+            tally.scale_bytes(bytes / surveyed.max(1.0));
+            tally.is_estimate |= surveyed > bytes * (1.0 + NOTABLE_SHARE);
+        }
+    }
+
     /// Divides `bytes`, the memory of the surveyed keys according to INFO. A rest below `notable` gets no note.
     fn divide_keys(&mut self, mut survey: Survey, bytes: f64, notable: f64) {
         self.notes.push(method(&survey));
@@ -162,11 +190,7 @@ impl Breakdown {
         survey.groups.reduce(PREFIX_ROWS_MAX);
         let surveyed = survey.groups.bytes();
         if surveyed > bytes {
-            // The sample or MEMORY USAGE has overestimated the keys, or keys have grown since INFO.
-            for tally in survey.groups.0.values_mut() {
-                tally.scale_bytes(bytes / surveyed);
-                tally.is_estimate |= surveyed > bytes * (1.0 + NOTABLE_SHARE);
-            }
+            self.remove_excess(&mut survey.groups, bytes, notable);
         }
         self.prefixes = survey.groups.into_ranked().into_iter().map(Row::of_keys).collect();
         self.largest = survey.largest;
@@ -227,6 +251,17 @@ mod tests {
         assert!(low.notes[1].contains("is not attributed") && low.notes[1].contains("--exact"));
         let high = Breakdown::of([(&info, Some(&survey(11_000_000)))]);
         assert!(sum(&high.prefixes) == 10e6 && high.prefixes[0].is_estimate);
+    }
+
+    #[test]
+    fn breakdown_takes_an_excess_from_the_sampled_collections() {
+        let mut survey = survey(80_000_000);
+        let key = probe::Key { database: 0, name: Vec::new(), kind: "string".into(), bytes: 7_000_000, has_ttl: false };
+        survey.groups.add(Name::Pattern(b"session:*".to_vec()), Tally::of(&key));
+        let breakdown = Breakdown::of([(&info("used_memory:10000000"), Some(&survey))]);
+        let rows: Vec<_> = breakdown.prefixes.iter().map(|row| (row.bytes.round(), row.is_estimate)).collect();
+        assert_eq!(rows, [(7e6, false), (3e6, true)]);
+        assert!(breakdown.notes[1].contains("--exact"));
     }
 
     #[test]

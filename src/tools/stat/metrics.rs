@@ -3,10 +3,12 @@
 //! Defines each metric's names, unit and description, and computes it from two samples.
 //!
 //! Invariants: a metric that the server does not report is `Value::Unknown`, and an average over no events is
-//! `Value::Idle`; neither is ever zero. Rates cover the interval between the two samples.
+//! `Value::Idle`; neither is ever zero. Rates cover the interval between the two samples, and omit the commands
+//! with which redis-stat inspects keys.
 
 use super::durations::{Durations, is_monitoring_command};
 use super::info::{Info, part_number};
+use super::own_calls::LOOKUPS;
 use super::sample::Sample;
 
 /// By how many seconds rounding and delays may make a server's uptime grow more than the time between two samples.
@@ -64,6 +66,33 @@ impl SamplePair<'_> {
 
     /// Returns the increase of a counter, or `None` if it is missing or was reset.
     pub fn delta(&self, field: &str) -> Option<f64> {
+        let lookups = || LOOKUPS.iter().map(|name| self.own_calls(name)).sum::<f64>();
+        let own = match field {
+            "total_commands_processed" => {
+                self.info().with_prefix("cmdstat_").map(|(name, _)| self.own_calls(name)).sum::<f64>()
+            }
+            // redis-stat looks up keys that it has just listed, so nearly all of its lookups are hits.
+            "keyspace_hits" => lookups(),
+            "keyspace_misses" => (lookups() - self.reported_delta("keyspace_hits").unwrap_or(0.0)).max(0.0),
+            _ => 0.0,
+        };
+        Some((self.reported_delta(field)? - own).max(0.0))
+    }
+
+    /// Returns the increase of the `part` of a command's entry in INFO commandstats.
+    fn command_delta(&self, name: &str, part: &str) -> Option<f64> {
+        let field = format!("cmdstat_{name}");
+        let of = |sample: &Sample| part_number(sample.info.text(&field)?, part);
+        Some((of(self.now)? - of(self.before?).unwrap_or(0.0)).max(0.0))
+    }
+
+    /// Returns the calls of a command with which redis-stat has inspected keys in the interval.
+    fn own_calls(&self, name: &str) -> f64 {
+        let bound = self.before.map_or(0.0, |before| self.now.own_calls.since(&before.own_calls, name));
+        if bound > 0.0 { bound.min(self.command_delta(name, "calls").unwrap_or(0.0)) } else { 0.0 }
+    }
+
+    fn reported_delta(&self, field: &str) -> Option<f64> {
         let delta = self.now.info.number(field)? - self.before?.info.number(field)?;
         (delta >= 0.0).then_some(delta)
     }
@@ -85,7 +114,11 @@ impl SamplePair<'_> {
         let (Ok(now), Ok(before)) = (&self.now.durations, &self.before?.durations) else { return None };
         let total_us =
             |name: &str| self.commands()?.iter().find(|it| it.name.eq_ignore_ascii_case(name)).map(|it| it.us);
-        Some(now.since(before).with_long_calls(total_us))
+        let is_own = |name: &str| {
+            let own = self.own_calls(name);
+            own > 0.0 && Some(own) == self.command_delta(name, "calls")
+        };
+        Some(now.since(before).without(is_own).with_long_calls(total_us))
     }
 
     pub fn percentile(&self, percent: f64) -> Value {
@@ -98,14 +131,10 @@ impl SamplePair<'_> {
     /// Returns what each command did in the interval, or `None` if that is unknown. Uses INFO commandstats, which exists
     /// since Redis 2.6.
     pub fn commands(&self) -> Option<Vec<CommandUsage<'_>>> {
-        let before = self.before?;
-        let usage = |(name, parts)| {
-            let then = before.info.text(&format!("cmdstat_{name}"));
-            let of = |field| {
-                let then = then.and_then(|parts| part_number(parts, field));
-                Some((part_number(parts, field)? - then.unwrap_or(0.0)).max(0.0))
-            };
-            Some(CommandUsage { name, calls: of("calls")?, us: of("usec")? })
+        let usage = |(name, _)| {
+            let (all, us) = (self.command_delta(name, "calls")?, self.command_delta(name, "usec")?);
+            let own = self.own_calls(name);
+            Some(CommandUsage { name, calls: all - own, us: us * (1.0 - own / all.max(1.0)) })
         };
         let all: Vec<_> = self.now.info.with_prefix("cmdstat_").filter_map(usage).collect();
         (!all.is_empty()).then_some(all)
@@ -311,6 +340,7 @@ pub mod tests {
             details: Default::default(),
             stalls: Default::default(),
             pending: Default::default(),
+            own_calls: Default::default(),
         })
     }
 

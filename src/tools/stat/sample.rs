@@ -6,14 +6,17 @@
 //! sample, with the reason. Sampling never modifies a server or scans its keys.
 
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use redstart_base::resp::encode;
 use redstart_base::resp::reader::Element;
 use redstart_store::metrics::Details;
 
 use super::durations::{Durations, RECORDED_MAX_US};
 use super::info::Info;
 use super::lag::{self, PendingOffsets};
+use super::own_calls::{Ledger, OwnCalls};
 use super::printable::{logged_argument, printable};
 use super::prometheus::details;
 use super::slowness::StallHistory;
@@ -50,6 +53,7 @@ pub struct Sample {
     /// The replication offsets that a replica has not applied yet. `Fleet` fills this in from this sample and earlier
     /// ones.
     pub pending: PendingOffsets,
+    pub own_calls: OwnCalls,
 }
 
 /// Server state that INFO does not report. Each field is queried only when INFO shows that it is relevant.
@@ -138,11 +142,17 @@ pub struct Connection {
     /// The error that this server returned for LATENCY HISTOGRAM, cached so that the command is not sent again.
     durations_error: Option<String>,
     pub rejected: details::Rejected,
+    ledger: Arc<Ledger>,
 }
 
 impl Connection {
     pub fn new(server: Server) -> Connection {
-        Connection { server, session: None, durations_error: None, rejected: details::Rejected::new() }
+        Connection::with_ledger(server, Arc::default())
+    }
+
+    /// Returns a connection whose inspections of keys are known to the samples of all connections with this `ledger`.
+    pub fn with_ledger(server: Server, ledger: Arc<Ledger>) -> Connection {
+        Connection { server, session: None, durations_error: None, rejected: details::Rejected::new(), ledger }
     }
 
     /// Takes a sample. After any error the connection is closed, and the next call opens a new one.
@@ -182,12 +192,12 @@ impl Connection {
     }
 
     fn try_sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
-        let mut counters = self.counters()?;
-        // After a long wait, the replies may describe different moments, and neither need describe the moment `at`.
-        if counters.longest_wait > Duration::from_micros(RECORDED_MAX_US) {
-            counters = self.counters()?;
-        }
-        let Counters { at, info, durations, .. } = counters;
+        let (counters, own_calls) = Arc::clone(&self.ledger).around(|| match self.counters() {
+            // After a long wait, the replies may describe different moments, and neither need describe the moment `at`.
+            Ok(counters) if counters.longest_wait > Duration::from_micros(RECORDED_MAX_US) => self.counters(),
+            result => result,
+        });
+        let Counters { at, info, durations, .. } = counters?;
         let cluster = if info.is("cluster_enabled", "1") { self.cluster()? } else { None };
         let mut probes = self.probes(&info)?;
         let mut slow = Vec::new();
@@ -201,7 +211,18 @@ impl Connection {
         let details = if options.details { details::query(self, &info)? } else { Details::default() };
         let stalls = options.stalls.then(|| StallHistory::query(self, &info, durations.as_ref().ok()));
         let stalls = stalls.transpose()?.unwrap_or_default();
-        Ok(Sample { at, info, durations, cluster, slow, probes, details, stalls, pending: PendingOffsets::default() })
+        Ok(Sample {
+            at,
+            info,
+            durations,
+            cluster,
+            slow,
+            probes,
+            details,
+            stalls,
+            pending: PendingOffsets::default(),
+            own_calls,
+        })
     }
 
     fn probes(&mut self, info: &Info) -> Result<Probes, String> {
@@ -248,7 +269,8 @@ impl Connection {
                 none.insert(connect(&self.server, IO_TIMEOUT)?)
             }
         };
-        session.call(command).map_err(|error| {
+        let reply = self.ledger.record(command.first().copied().into_iter(), || session.call(command));
+        reply.map_err(|error| {
             if matches!(
                 error.kind(),
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
@@ -268,11 +290,18 @@ impl Connection {
         }
     }
 
-    /// Sends `count` encoded commands at once, and returns their raw replies. Does not reconnect, because the commands may
+    /// Sends `commands` at once, and returns their raw replies. Does not reconnect, because the commands may
     /// depend on an earlier SELECT.
-    pub fn pipeline(&mut self, requests: &[u8], count: usize) -> Result<Vec<u8>, String> {
+    pub fn pipeline(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<u8>, String> {
         let session = self.session.as_mut().ok_or("the connection is closed")?;
-        session.pipeline(requests, count).map_err(|error| describe_io_error(&error))
+        let mut requests = Vec::new();
+        for command in commands {
+            encode::request(&mut requests, command.iter().copied());
+        }
+        let names = commands.iter().filter_map(|command| command.first().copied());
+        self.ledger
+            .record(names, || session.pipeline(&requests, commands.len()))
+            .map_err(|error| describe_io_error(&error))
     }
 
     /// Lets this connection read the keys of a cluster's replica. A master gets READONLY too, because a failover can

@@ -430,7 +430,9 @@ fn failover_remedy(cluster: &Cluster, failed: &[&Node]) -> &'static str {
         "too few voters answer for a failover, so restart the failed nodes or restore the network. Only if they are \
          lost, run CLUSTER FAILOVER TAKEOVER on a replica, which may lose the latest writes"
     } else if each_has_replica(|replica| !replica.is("nofailover")) {
-        "wait for the automatic failover; if it does not happen, see the replica's log, or restart the failed master"
+        "wait for the automatic failover. If it does not happen, the replica may not have synced (see its log), so \
+         restart the failed master. Only if the master is lost, run CLUSTER FAILOVER FORCE on the replica, which \
+         loses all data that the replica lacks"
     } else {
         "restart the failed master, or run CLUSTER FAILOVER FORCE on its replica (cluster-replica-no-failover)"
     }
@@ -509,6 +511,7 @@ mod tests {
         };
         for (voters, second, replica, advice) in [
             ("", "master", "slave", "wait for the automatic failover"),
+            ("", "master", "slave", "Only if the master is lost, run CLUSTER FAILOVER FORCE"),
             ("", "master", "slave,nofailover", "FAILOVER FORCE"),
             ("", "master", "slave,fail", "no reachable replica"),
             ("", "master,fail?", "slave", "TAKEOVER"),

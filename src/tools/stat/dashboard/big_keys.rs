@@ -11,7 +11,7 @@ use redstart_os::sys::clock::wall_us;
 use serde_json::{Value, json};
 
 use super::workers::Job;
-use crate::connection::{Server, elements};
+use crate::connection::elements;
 use crate::stat::info::{Info, part_number};
 use crate::stat::printable::printable;
 use crate::stat::sample::{Connection, string_reply};
@@ -136,8 +136,8 @@ pub struct BigKeys {
 }
 
 impl BigKeys {
-    pub fn new(server: &Server) -> BigKeys {
-        let (conn, now) = (Connection::new(server.clone()), Instant::now());
+    pub fn new(conn: Connection) -> BigKeys {
+        let now = Instant::now();
         let recheck_at = now + RECHECK_INTERVAL;
         BigKeys { conn, scan: None, report: json!({}), listed: Vec::new(), resume_at: now, recheck_at }
     }

@@ -12,7 +12,7 @@ use redstart_base::resp::reader::Element;
 use serde_json::{Value, json};
 
 use super::workers::Job;
-use crate::connection::{Server, elements};
+use crate::connection::elements;
 use crate::stat::printable::printable;
 use crate::stat::sample::{Connection, list_field};
 use crate::{STAT_HOTKEYS_RATIO, STAT_HOTKEYS_SECONDS};
@@ -61,8 +61,8 @@ pub struct HotKeys {
 }
 
 impl HotKeys {
-    pub fn new(server: &Server) -> HotKeys {
-        HotKeys { conn: Connection::new(server.clone()), report: json!({}), resume_at: Instant::now(), repeats: None }
+    pub fn new(conn: Connection) -> HotKeys {
+        HotKeys { conn, report: json!({}), resume_at: Instant::now(), repeats: None }
     }
 
     /// Starts a session or reads the existing one. Returns the time until the next poll.

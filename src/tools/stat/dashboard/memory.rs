@@ -13,7 +13,6 @@ use redstart_store::metrics::memory::Parts;
 use serde_json::{Value, json};
 
 use super::workers::{Job, Workers};
-use crate::connection::Server;
 use crate::stat::fleet::Member;
 use crate::stat::info::{Info, part_number};
 use crate::stat::memory::{Breakdown, Effort, Row, Survey, query_info, without_copies};
@@ -106,14 +105,13 @@ impl MemoryPanel {
         if let Some(workers) = &mut self.0 {
             // A master keeps its job while it does not answer. Otherwise each stall would start a new survey.
             let stalled = members.iter().filter(|member| member.is_master() && member.current().is_none());
-            let servers = counted.iter().map(|(member, _)| *member).chain(stalled).map(|member| &member.server);
-            workers.update(servers, |server: &Server| Prefixes { conn: Connection::new(server.clone()), latest: None });
+            let servers = counted.iter().map(|(member, _)| *member).chain(stalled);
+            workers.inspect(servers, |conn| Prefixes { conn, latest: None });
         }
         let by_server: Value = answering.iter().map(|server| (server.0.name.as_str(), self.json(&[*server]))).collect();
         json!({
             "surveys_keys": self.0.is_some(),
             "counted": counted.iter().map(|(member, _)| member.name.as_str()).collect::<Vec<_>>(),
-            "silent": members.iter().filter(|member| member.current().is_none() && !member.is_sentinel()).count(),
             "all": self.json(&counted),
             "by_server": by_server,
         })

@@ -5,7 +5,8 @@
 //!
 //! Invariants: every monitored server appears in a group. A server that is not monitored appears if another one names
 //! it. A failover counts as possible only if nothing known speaks against it. A server that rejects redis-stat is not
-//! down. A description whose source no longer answers is marked as outdated.
+//! down, but is not known to be ready either. A description whose source no longer answers is marked as
+//! outdated.
 
 mod cluster;
 mod replication;
@@ -152,9 +153,12 @@ impl Failover {
     /// Decides on an automatic failover. `votes` is the number of `voters` that could vote for it.
     fn automatic(master: &Instance, replicas: &[Instance], votes: usize, needed: usize, voters: &str) -> Failover {
         let candidates: Vec<&Instance> = replicas.iter().filter(|replica| replica.obstacle.is_none()).collect();
+        // Only a replica itself reports whether it has synced.
+        let (rejecting, candidates): (Vec<&Instance>, Vec<&Instance>) =
+            candidates.into_iter().partition(|replica| replica.rejects);
         let successor = match (&candidates[..], replicas) {
             (_, []) => return Failover::Blocked("no replica follows this master".to_owned()),
-            ([], _) => {
+            ([], _) if rejecting.is_empty() => {
                 let reason = |replica: &Instance| Some(format!("{} {}", replica.name, replica.obstacle?));
                 return Failover::Blocked(replicas.iter().filter_map(reason).collect::<Vec<_>>().join("; "));
             }
@@ -163,6 +167,9 @@ impl Failover {
         };
         if votes < needed {
             Failover::Blocked(format!("{needed} {voters} must agree, but only {votes} could vote"))
+        } else if candidates.is_empty() {
+            let reason = |replica: &&Instance| format!("{} rejects redis-stat, and may not have synced", replica.name);
+            Failover::Unknown(rejecting.iter().map(reason).collect::<Vec<_>>().join("; "))
         } else if master.obstacle.is_none() {
             Failover::Ready(format!("{successor} can take over"))
         } else if master.is_failed {
@@ -245,4 +252,22 @@ fn address(host: Option<&str>, port: Option<&str>) -> String {
 /// Returns the last INFO of a server, even if the server no longer answers.
 fn last_info(member: &Member) -> Option<&Info> {
     member.now.as_ref().map(|sample| &sample.info)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_that_rejects_redis_stat_is_no_known_successor() {
+        let server = |name: &str, rejects| Instance { name: name.to_owned(), rejects, ..Instance::default() };
+        let failed = Instance { is_failed: true, obstacle: Some("does not answer"), ..server("m", false) };
+        let replicas = [server("a", true), server("b", false)];
+        for master in [server("m", false), failed] {
+            let failover = |count: usize, votes| Failover::automatic(&master, &replicas[..count], votes, 2, "voters");
+            assert!(matches!(failover(1, 2), Failover::Unknown(why) if why.starts_with("a rejects")));
+            assert!(matches!(failover(1, 1), Failover::Blocked(_)));
+            assert!(matches!(failover(2, 2), Failover::Ready(why) | Failover::Pending(why) if why.starts_with("b ")));
+        }
+    }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::connection::Server;
 use crate::stat::fleet::Member;
+use crate::stat::sample::Connection;
 
 /// The number of reports that a thread may queue between two updates.
 const QUEUE_LEN: usize = 64;
@@ -36,8 +37,16 @@ impl<J: Job> Workers<J> {
 
     /// Runs a job for each of `servers`, stops all other jobs, and receives the new reports.
     pub fn update<'a>(&mut self, servers: impl Iterator<Item = &'a Server>, new_job: impl Fn(&Server) -> J) {
-        let servers: BTreeMap<String, &Server> =
-            servers.map(|server| (server.endpoint().to_string(), server)).collect();
+        self.update_named(servers.map(|server| (server.endpoint().to_string(), server)).collect(), new_job);
+    }
+
+    /// Like [`Workers::update`], for jobs that inspect keys. The samples of a member know the commands of its job.
+    pub fn inspect<'a>(&mut self, members: impl Iterator<Item = &'a Member>, new_job: impl Fn(Connection) -> J) {
+        let members = members.map(|member| (member.name.clone(), member)).collect();
+        self.update_named(members, |member: &Member| new_job(member.new_connection()));
+    }
+
+    fn update_named<T>(&mut self, servers: BTreeMap<String, &T>, new_job: impl Fn(&T) -> J) {
         self.0.retain(|name, _| servers.contains_key(name));
         for (name, server) in servers {
             let worker = self.0.entry(name).or_insert_with(|| Worker { inbox: spawn(new_job(server)), latest: None });

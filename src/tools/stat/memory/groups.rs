@@ -9,6 +9,8 @@ use super::probe::Key;
 
 /// When there are this many groups, they are reduced to a quarter.
 const GROUPS_MAX: usize = 20_000;
+/// Redis usually stores a smaller collection in one allocation, whose size it knows.
+const SAMPLED_BYTES_MIN: u64 = 16 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Name {
@@ -25,6 +27,8 @@ pub struct Tally {
     pub bytes: f64,
     pub bytes_without_ttl: f64,
     pub bytes_by_type: BTreeMap<String, f64>,
+    /// The part of `bytes` in collections that the server has estimated from a few of their elements.
+    pub sampled_bytes: f64,
     pub databases: BTreeSet<u32>,
     /// The sum of the squared sizes of the measured keys.
     squares: f64,
@@ -42,6 +46,7 @@ impl Tally {
             bytes,
             bytes_without_ttl: if key.has_ttl { 0.0 } else { bytes },
             bytes_by_type: BTreeMap::from([(key.kind.clone(), bytes)]),
+            sampled_bytes: if key.kind != "string" && key.bytes >= SAMPLED_BYTES_MIN { bytes } else { 0.0 },
             databases: BTreeSet::from([key.database]),
             squares: bytes * bytes,
             ..Tally::default()
@@ -60,6 +65,7 @@ impl Tally {
         for (kind, bytes) in other.bytes_by_type {
             *self.bytes_by_type.entry(kind).or_default() += bytes;
         }
+        self.sampled_bytes += other.sampled_bytes;
         self.databases.extend(other.databases);
         self.squares += other.squares;
         self.variance += other.variance;
@@ -76,6 +82,7 @@ impl Tally {
 
     pub fn scale_bytes(&mut self, factor: f64) {
         self.bytes *= factor;
+        self.sampled_bytes *= factor;
         self.bytes_without_ttl *= factor;
         self.bytes_by_type.values_mut().for_each(|bytes| *bytes *= factor);
     }

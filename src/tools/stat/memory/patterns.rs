@@ -1,8 +1,8 @@
 //! Turns key names into patterns, so that `session:9f3a61` and `session:07bc2e` both become `session:*`.
 //!
 //! A name consists of fields, as in `user:17:cart`, and a field of words, as in `order_2024-05`. A word is an ID if it
-//! looks like one, or if many different words occur in its place, as user names do. `*` replaces an ID and the rest of
-//! its field.
+//! looks like one, or if many different words occur in its place, as user names do. `*` replaces an ID. The words
+//! after a number, hash or UUID stay. Other IDs can contain separators, so `*` also replaces the rest of their field.
 //!
 //! Invariants: the pattern of a pattern is that pattern. Its length is bounded. No UTF-8 character is split.
 
@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The chance that a longer word is no ID is small.
 const WORD_LEN_MAX: usize = 40;
 const WORDS_MAX: usize = 12;
+const UUID_LEN: usize = 36;
 /// If more rare words than this occur in one place, they are IDs.
 const RARE_WORDS_MAX: usize = 30;
 /// A word is rare if fewer keys than this have it.
@@ -46,41 +47,61 @@ fn cut(text: &[u8], unit: Unit) -> (&[u8], &[u8], &[u8]) {
     (text, &[], &[])
 }
 
-/// If `word` looks like an ID or ends with one, returns the length of the text before the ID.
+/// Returns true if `word` is binary or very long.
+fn is_opaque(word: &[u8]) -> bool {
+    let is_plain = word.iter().all(|byte| matches!(byte, b' '..=b'~'));
+    word.len() > WORD_LEN_MAX || !is_plain && !str::from_utf8(word).is_ok_and(|text| !text.contains(char::is_control))
+}
+
+/// If `word` looks like an ID or ends with one, returns the length of the text before the ID. A word with inner digits
+/// can be a name such as `web3wallet` or a token, so only [`Patterns::learn`] can tell.
 fn id_start(word: &[u8]) -> Option<usize> {
-    let (mut digits, mut hex_letters, mut stem, mut is_plain) = (0, 0, 0, true);
-    for (at, byte) in word.iter().enumerate() {
-        match byte {
-            b'0'..=b'9' => {
-                digits += 1;
-                continue;
-            }
-            b'a'..=b'f' | b'A'..=b'F' => hex_letters += 1,
-            b' '..=b'~' => {}
-            _ => is_plain = false,
-        }
-        stem = at + 1;
-    }
-    let (len, suffix) = (word.len(), word.len() - stem);
-    let is_hex = digits + hex_letters == len && (len >= 8 || len >= 6 && digits > 0);
-    let is_binary = !is_plain && !str::from_utf8(word).is_ok_and(|text| !text.contains(char::is_control));
-    if len > WORD_LEN_MAX || is_hex || is_binary || is_plain && digits > suffix && len >= 6 {
+    let (len, suffix) = (word.len(), word.iter().rev().take_while(|byte| byte.is_ascii_digit()).count());
+    let is_hex =
+        word.iter().all(u8::is_ascii_hexdigit) && (len >= 8 || len >= 6 && word.iter().any(u8::is_ascii_digit));
+    if is_hex || is_opaque(word) {
         return Some(0);
     }
     // A single letter with a single digit is usually a version, such as `v2`.
-    (suffix > 0 && (stem, suffix) != (1, 1)).then_some(stem)
+    (suffix > 0 && (len, suffix) != (2, 1)).then_some(len - suffix)
 }
 
-/// Appends the first word of `text` and its separator to `pattern`, and returns the rest.
+fn starts_with_uuid(text: &[u8]) -> bool {
+    let fits = |(at, byte): (usize, &u8)| {
+        if matches!(at, 8 | 13 | 18 | 23) { *byte == b'-' } else { byte.is_ascii_hexdigit() }
+    };
+    text.get(..UUID_LEN).is_some_and(|start| start.iter().enumerate().all(fits))
+}
+
+/// Skips the first word of `text` and the IDs that follow it in its field, as in a date. Returns the next separator and
+/// the rest.
+fn skip_ids(mut text: &[u8]) -> (&[u8], &[u8]) {
+    loop {
+        let unit = if is_opaque(cut(text, Unit::Word).0) { Unit::Field } else { Unit::Word };
+        let (_, separator, rest) = cut(if starts_with_uuid(text) { &text[UUID_LEN..] } else { text }, unit);
+        let (ends_field, next) = (cut(separator, Unit::Field).0.is_empty(), cut(rest, Unit::Word).0);
+        let continues = next.first().is_some_and(u8::is_ascii_digit) || id_start(next) == Some(0);
+        if ends_field || !continues {
+            return (separator, rest);
+        }
+        text = rest;
+    }
+}
+
+/// Appends the first word of `text` and its separator to `pattern`, and returns the rest. `is_id` gets the word as it
+/// appears in a pattern, so that a name and its pattern have the same result.
 fn advance<'a>(text: &'a [u8], pattern: &mut Vec<u8>, is_id: impl Fn(&[u8]) -> bool) -> &'a [u8] {
     let (word, mut separator, mut rest) = cut(text, Unit::Word);
-    match if !word.is_empty() && is_id(word) { Some(0) } else { id_start(word) } {
-        None => pattern.extend_from_slice(word),
-        Some(start) => {
-            pattern.extend_from_slice(&word[..start]);
-            pattern.push(b'*');
-            (_, separator, rest) = cut(&text[word.len()..], Unit::Field);
-        }
+    let (before, start) = (pattern.len(), id_start(word));
+    pattern.extend_from_slice(&word[..start.unwrap_or(word.len())]);
+    if start.is_some() {
+        pattern.push(b'*');
+        (separator, rest) = skip_ids(text);
+    }
+    if !word.is_empty() && is_id(&pattern[before..]) {
+        pattern.truncate(before);
+        pattern.push(b'*');
+        (_, separator, rest) = cut(text, Unit::Field);
     }
     pattern.extend_from_slice(separator);
     rest
@@ -198,11 +219,15 @@ mod tests {
             ("user:17:cart", "user:*:cart"),
             ("session:550e8400-e29b-41d4-a716-446655440000", "session:*"),
             ("session:deadbeef-abcd-41d4-a716-446655440000:data", "session:*:data"),
-            ("sess_Zk3x9Qw-Lm", "sess_*"),
+            ("user_12345678-abcd-41d4-a716-446655440000_cart", "user_*_cart"),
+            ("user_17_feed", "user_*_feed"),
+            ("shop2-session-17", "shop*-session-*"),
+            ("b2border:17", "b2border:*"),
+            ("web3wallet:17", "web3wallet:*"),
             ("{user1000}.following", "{user*}.following"),
             ("api:v2:i18n:2024-05-01", "api:v2:i18n:*"),
             ("rate:10.0.0.1", "rate:*"),
-            ("/shop/items/12/photo", "/shop/items/*"),
+            ("/shop/items/12/photo", "/shop/items/*/photo"),
             ("用户：42：购物车", "用户：*：购物车"),
             ("订单7", "订单*"),
             ("leaderboard", "leaderboard"),
@@ -213,6 +238,16 @@ mod tests {
         assert_eq!(pattern(&Patterns::default(), b"blob:\xff\x00\x01"), "blob:*");
         assert_eq!(pattern(&Patterns::default(), &[b':'; 1000]), ":".repeat(WORDS_MAX) + "*");
         assert_eq!([&b"a:b:c"[..], b"{a}b", b"a"].map(first_prefix), [&b"a:"[..], b"{a}", b""]);
+    }
+
+    #[test]
+    fn tokens_with_inner_digits_are_ids_if_they_are_many() {
+        let mut names: Vec<String> = (0..100).map(|n| format!("sess_Zk{n}Qw-Lm")).collect();
+        names.extend(vec!["sess_shop*_cart".to_owned(); 10]);
+        let seen = names.iter().map(|name| Seen { text: name.as_bytes(), keys: 1, bytes: 1.0 });
+        let patterns = Patterns::learn(seen.collect());
+        let found = ["sess_Zk3x9Qw-Lm", "sess_shop2_cart"].map(|name| pattern(&patterns, name.as_bytes()));
+        assert_eq!(found, ["sess_*", "sess_shop*_cart"]);
     }
 
     #[test]

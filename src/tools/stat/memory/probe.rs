@@ -6,9 +6,9 @@
 use std::thread;
 use std::time::Instant;
 
-use redstart_base::resp::encode;
 use redstart_base::resp::reader::Element;
 
+use super::Effort;
 use crate::connection::elements;
 use crate::stat::sample::Connection;
 
@@ -43,25 +43,20 @@ pub trait Keys {
 pub struct Probe<'a> {
     conn: &'a mut Connection,
     database: u32,
-    /// After each pipeline, the probe pauses for this multiple of the time that the pipeline took.
-    pause_factor: u32,
+    effort: Effort,
 }
 
 impl<'a> Probe<'a> {
-    pub fn select(conn: &'a mut Connection, database: u32, pause_factor: u32) -> Result<Probe<'a>, String> {
+    pub fn select(conn: &'a mut Connection, database: u32, effort: Effort) -> Result<Probe<'a>, String> {
         conn.call_checked(&[b"SELECT", database.to_string().as_bytes()])?;
-        Ok(Probe { conn, database, pause_factor })
+        Ok(Probe { conn, database, effort })
     }
 
     fn pipeline<'w>(&mut self, commands: impl Iterator<Item = Vec<&'w [u8]>>) -> Result<Vec<u8>, String> {
-        let (mut requests, mut count) = (Vec::new(), 0);
-        for command in commands {
-            encode::request(&mut requests, command.into_iter());
-            count += 1;
-        }
+        let commands: Vec<_> = commands.collect();
         let begun = Instant::now();
-        let replies = self.conn.pipeline(&requests, count)?;
-        thread::sleep(begun.elapsed() * self.pause_factor);
+        let replies = self.conn.pipeline(&commands)?;
+        thread::sleep(begun.elapsed() * self.effort.pause_factor);
         Ok(replies)
     }
 }
@@ -102,8 +97,9 @@ impl Keys for Probe<'_> {
     }
 
     fn measure(&mut self, names: &[Vec<u8>]) -> Result<Vec<Key>, String> {
+        let samples: &[u8] = if self.effort.is_exact() { b"0" } else { ELEMENT_SAMPLES };
         let commands = names.iter().map(Vec::as_slice).flat_map(|name| {
-            let usage: Vec<&[u8]> = vec![b"MEMORY", b"USAGE", name, b"SAMPLES", ELEMENT_SAMPLES];
+            let usage: Vec<&[u8]> = vec![b"MEMORY", b"USAGE", name, b"SAMPLES", samples];
             [usage, vec![&b"TYPE"[..], name], vec![&b"PTTL"[..], name]]
         });
         let replies = self.pipeline(commands)?;

@@ -42,10 +42,16 @@ pub const LARGEST_MAX: usize = 10;
 /// How much load a survey may cause.
 #[derive(Clone, Copy)]
 pub struct Effort {
-    /// The time after which scans stop, unless memory is unexplained. `None` measures every key.
+    /// The time after which scans stop, unless memory is unexplained. `None` measures every key and element.
     pub time_limit: Option<Duration>,
-    /// See [`Probe`].
+    /// After each pipeline, the probe pauses for this multiple of the time that the pipeline took.
     pub pause_factor: u32,
+}
+
+impl Effort {
+    pub fn is_exact(self) -> bool {
+        self.time_limit.is_none()
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -79,20 +85,23 @@ impl Survey {
             let sample_size = (SAMPLE_KEYS.saturating_mul(size) / keys.max(1)).max(DATABASE_SAMPLE_MIN);
             let plan = Plan { keys: size, sample_size, memory: parts.used(), expected: unexplained, end, overtime_end };
             let mut database = Database::new(plan);
-            database.estimate(&mut Probe::select(conn, number, effort.pause_factor)?)?;
+            database.estimate(&mut Probe::select(conn, number, effort)?)?;
             unexplained -= database.bytes();
             databases.push((number, database));
         }
         for (number, mut database) in databases {
             if unexplained > parts.used() * NOTABLE_SHARE {
                 unexplained += database.bytes();
-                database.measure_all_in_time(&mut Probe::select(conn, number, effort.pause_factor)?)?;
+                database.measure_all_in_time(&mut Probe::select(conn, number, effort)?)?;
                 unexplained -= database.bytes();
             }
             survey.add(database.finish());
         }
         survey.groups.collapse();
         survey.groups.reduce(GROUPS_MAX);
+        if effort.is_exact() || info.text("redstart_version").is_some() {
+            survey.groups.0.values_mut().for_each(|tally| tally.sampled_bytes = 0.0);
+        }
         Ok(survey)
     }
 

@@ -43,7 +43,7 @@ function render() {
   renderTimeline(state);
   renderStalls(state, selected);
   renderCharts(state, history, selected, range);
-  renderMemory(state, selected);
+  renderMemory(state, history, selected);
   renderTables(state, history, selected);
 }
 

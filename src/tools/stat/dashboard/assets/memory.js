@@ -2,18 +2,17 @@
 
 import { byId, el, meter, patch } from "./dom.js";
 import * as format from "./format.js";
+import { shortfall } from "./history.js";
 import { empty, heading, optIn, table } from "./tables.js";
 
-export function renderMemory({ overview: { memory, time } }, selected) {
+export function renderMemory({ overview: { memory, time } }, history, selected) {
   const breakdown = selected ? memory.by_server[selected] : memory.all;
   if (!breakdown?.total) return patch(byId("memory"), heading("Memory"), empty("No server reports its memory."));
   const notes = [...breakdown.notes, ...breakdown.errors];
   if ([...breakdown.parts, ...breakdown.prefixes].some(row => row.is_estimate)) notes.push("~ marks an estimate.");
-  if (!selected && memory.silent) {
-    notes.unshift(`The total may be incomplete: no answer from ${format.plural(memory.silent, "server")}.`);
-  }
+  const included = !selected && partialScope(memory, history.rounds.at(-1));
   const summary = [
-    `${format.bytes(breakdown.total)} in total`,
+    `${format.bytes(breakdown.total)} ${included ? `on only ${included}` : "in total"}`,
     `used_memory ${format.bytes(breakdown.used)}`,
     !selected && memory.counted.length < Object.keys(memory.by_server).length && "without replicated copies",
     breakdown.time && `measured ${format.ago(time - breakdown.time)}`,
@@ -37,6 +36,15 @@ export function renderMemory({ overview: { memory, time } }, selected) {
     ),
     notes.length > 0 && el("p.note.muted", notes.join(" ")),
   );
+}
+
+// Says which servers the sum includes, unless it includes all masters. A replica counts in place of a missing master.
+function partialScope({ counted }, round) {
+  const masters = shortfall(round, "masters");
+  const replicas = counted.filter(name => !round.servers.get(name)?.master).length;
+  if (!masters || !replicas) return masters;
+  if (replicas < counted.length) return `${masters} and ${format.plural(replicas, "replica")}`;
+  return format.plural(replicas, "replica");
 }
 
 const marked = (row, text) => (row.is_estimate ? `~${text}` : text);

@@ -130,7 +130,7 @@ impl<'a> View<'a> {
         let reported =
             self.sample.info.text("cluster_failover").and_then(|text| reason_for(&node.address.to_string(), text));
         match (Failover::automatic(master, replicas, votes, quorum.needed, "voters"), reported) {
-            (Failover::Ready(_), Some(reason)) => Failover::Blocked(reason),
+            (Failover::Ready(_) | Failover::Unknown(_), Some(reason)) => Failover::Blocked(reason),
             (failover, _) => failover,
         }
     }
