@@ -15,7 +15,7 @@
 
 mod claim;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
@@ -33,6 +33,10 @@ pub const RECONNECT_MS: i64 = 1_000;
 pub const COPY_BACK_LINE: &[u8] = b"+COPYBACK\r\n";
 /// A replica that has not repeated its claim for this long no longer keeps the master from using another one.
 const SILENCE_MS: i64 = 3 * RECONNECT_MS;
+/// How long a failover may still lead to a promotion once the master answers PING again. An election takes up to 10 s.
+const GRACE_MS: i64 = 15_000;
+/// How long sentinels may take to demote the master after they have promoted a replica.
+const DEMOTION_MS: i64 = 30_000;
 const MAX_FAILED_COPIES: u32 = 3;
 
 /// Returns true for the replies to PING of a master that is behind. Its replicas must still present their claims.
@@ -57,6 +61,7 @@ impl Loaded {
     fn is_older_than(self, claim: &Claim, now: Millis) -> bool {
         match self {
             Loaded::Nothing => claim.has_data,
+            Loaded::Snapshot { .. } if claim.has_diverged => false,
             Loaded::Snapshot { position: Some((id, offset)), .. } if id == claim.id => claim.offset > offset,
             // Offsets of different ids cannot be compared. The replica may have been cut off since before the save.
             Loaded::Snapshot { saved_at, .. } => saved_at.is_none_or(|at| now.since(at) > claim.age_ms),
@@ -80,6 +85,7 @@ enum State {
     /// The master serves, and no replica has been ahead so far.
     Open {
         since: Millis,
+        has_admitted: bool,
     },
     Behind(Behind),
 }
@@ -89,6 +95,10 @@ struct Behind {
     since: Millis,
     /// True if sentinels can promote a replica that is ahead.
     is_watched: bool,
+    /// When the master stopped asking sentinels for a failover.
+    grace_since: Option<Millis>,
+    /// The replicas that sentinels can promote, and when each has last made its claim.
+    candidates: BTreeMap<String, Millis>,
     /// The claim with the newest data, and when it was last made.
     best: (Claim, Millis),
     best_name: String,
@@ -97,10 +107,28 @@ struct Behind {
 }
 
 impl Behind {
+    /// Makes the master answer PING in a way that sentinels accept, so that they begin no further failover.
+    fn begin_grace(&mut self, now: Millis) {
+        if std::mem::take(&mut self.is_watched) {
+            self.grace_since = Some(now);
+        }
+    }
+
+    /// Returns true while sentinels may promote a replica, or may have done so. The master would then lose its writes.
+    fn may_be_replaced(&self, now: Millis) -> bool {
+        self.is_watched
+            || self.grace_since.is_some_and(|since| {
+                // A promoted replica makes no more claims.
+                let is_one_silent = self.candidates.values().any(|at| now.since(*at) > SILENCE_MS);
+                now.since(since) <= if is_one_silent { GRACE_MS + DEMOTION_MS } else { GRACE_MS }
+            })
+    }
+
     /// Records the claim of a replica that is ahead. Returns true if the master should copy from that replica now.
     fn on_claim(&mut self, now: Millis, claim: Claim, name: &str) -> bool {
         let (best, heard_at) = self.best;
         let is_best = match claim.id == best.id {
+            _ if claim.has_diverged != best.has_diverged => best.has_diverged,
             true => claim.offset >= best.offset,
             false => now.plus(-claim.age_ms) > heard_at.plus(-best.age_ms),
         };
@@ -109,7 +137,7 @@ impl Behind {
         }
         (self.best, self.best_name) = ((claim, now), name.to_owned());
         // Every running replica gets the time to make its claim.
-        !self.is_watched && !self.is_copying && now.since(self.since) >= RECONNECT_MS
+        !self.may_be_replaced(now) && !self.is_copying && now.since(self.since) >= RECONNECT_MS
     }
 }
 
@@ -125,7 +153,11 @@ pub struct RestartCheck {
 impl RestartCheck {
     /// Begins the check on a master that has just loaded its data after a crash.
     pub fn open(loaded: Loaded, now: Millis) -> RestartCheck {
-        RestartCheck { state: State::Open { since: now }, loaded: Some(loaded), ..RestartCheck::default() }
+        RestartCheck {
+            state: State::Open { since: now, has_admitted: false },
+            loaded: Some(loaded),
+            ..RestartCheck::default()
+        }
     }
 
     /// Ends the check, because the server has synced from a master, or an administrator has put it in charge.
@@ -142,6 +174,11 @@ impl RestartCheck {
         matches!(self.state, State::Behind(_))
     }
 
+    /// Returns the loaded data while the check is open and no replica has synced from this master.
+    pub fn unconfirmed(&self) -> Option<Loaded> {
+        self.loaded.filter(|_| matches!(self.state, State::Open { has_admitted: false, .. }))
+    }
+
     /// Returns true if the master is behind, and leaves the recovery to sentinels.
     pub fn awaits_failover(&self) -> bool {
         matches!(&self.state, State::Behind(behind) if behind.is_watched)
@@ -156,11 +193,12 @@ impl RestartCheck {
         self.own_ids.extend(id.filter(|id| !self.own_ids.contains(id)));
         match &mut self.state {
             // By now, the writes since the start may be worth more than those that a replica has kept.
-            State::Open { since } if now.since(*since) > limit_ms => self.close(),
+            State::Open { since, .. } if now.since(*since) > limit_ms => self.close(),
             State::Behind(behind) if behind.is_watched && now.since(behind.since) > limit_ms => {
-                behind.is_watched = false;
+                behind.begin_grace(now);
                 self.log.push_back(LogLine::warning("No sentinel has replaced this master within repl-timeout."));
             }
+            State::Behind(behind) if behind.may_be_replaced(now) => {}
             // The link that carries a copy has its own timeout.
             State::Behind(behind) if !behind.is_copying && now.since(behind.best.1) > limit_ms.max(SILENCE_MS) => {
                 self.give_up("no replica with newer data has connected within repl-timeout");
@@ -191,6 +229,14 @@ impl RestartCheck {
         let is_ahead = |claim: &Claim| {
             !self.own_ids.contains(&claim.id) && self.loaded.is_some_and(|loaded| loaded.is_older_than(claim, now))
         };
+        let is_candidate = claim.is_some_and(|claim| claim.is_watched);
+        if let State::Behind(behind) = &mut self.state {
+            if is_candidate {
+                behind.candidates.insert(name.to_owned(), now);
+            } else {
+                behind.candidates.remove(name);
+            }
+        }
         match (&mut self.state, claim.filter(is_ahead)) {
             (State::Open { .. }, Some(claim)) => {
                 let until = if claim.is_watched { "its sentinels replace it" } else { "it has copied the newer data" };
@@ -203,6 +249,8 @@ impl RestartCheck {
                 self.state = State::Behind(Behind {
                     since: now,
                     is_watched,
+                    grace_since: None,
+                    candidates: is_candidate.then(|| (name.to_owned(), now)).into_iter().collect(),
                     best,
                     best_name: name.to_owned(),
                     is_copying: false,
@@ -225,10 +273,18 @@ impl RestartCheck {
                 if behind.is_copying || behind.best_name != name || !is_last {
                     return Verdict::Refuse;
                 }
+                behind.begin_grace(now);
+                if behind.may_be_replaced(now) {
+                    return Verdict::Refuse;
+                }
                 self.give_up("the replica with the newer data has restarted");
                 Verdict::Admit
             }
-            (State::Closed | State::Open { .. }, _) => Verdict::Admit,
+            (State::Open { has_admitted, .. }, None) => {
+                *has_admitted = true;
+                Verdict::Admit
+            }
+            (State::Closed, _) => Verdict::Admit,
         }
     }
 }

@@ -215,7 +215,7 @@ fn write_hello_reply(srv: &Server, call: &mut Call<'_>) {
     reply.bulk(b"id");
     reply.int(id.0 as i64);
     let mode = srv.mode();
-    let role = if srv.replication.is_replica() { "replica" } else { "master" };
+    let role = if srv.replication.is_replica() && !srv.replication.is_copying_back() { "replica" } else { "master" };
     for (name, value) in [("mode", mode), ("role", role)].into_iter().take(if is_sentinel { 1 } else { 2 }) {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());

@@ -241,7 +241,14 @@ impl Server {
         if self.persistence.child.as_ref().is_some_and(|child| child.reports_token.is_none()) {
             self.persistence.on_child_report(&self.clock);
         }
-        let may_reap = self.between_units().is_some() && !self.persistence.aof.is_updating();
+        if self.between_units().is_some() {
+            self.reap_child_now();
+        }
+    }
+
+    /// Handles the end of the child, also during a load. No command may be running.
+    pub(crate) fn reap_child_now(&mut self) {
+        let may_reap = !self.persistence.aof.is_updating();
         let Some(child) = self.persistence.child.as_ref().filter(|_| may_reap) else { return };
         let Some(status) = fork::wait_nohang(child.pid) else {
             return;

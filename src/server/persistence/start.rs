@@ -186,9 +186,13 @@ impl Server {
     /// operator has put the snapshot in place, or if it comes from an AOF, which normally has every write.
     fn loaded_after_crash(&self, facts: &Facts) -> Option<Loaded> {
         let evidence = &self.persistence.evidence;
+        // A master that has started empty saves such a snapshot if it stops before its replicas have reconnected.
+        let is_blank =
+            evidence.snapshot_position.is_none() && self.ks.total_keys() == 0 && self.functions.libraries().is_empty();
         match (self.persistence.source, facts.snapshot) {
             _ if evidence.shutdown_record.is_some() => None,
             (DataSource::Nothing, _) => Some(Loaded::Nothing),
+            (DataSource::Snapshot, SnapshotFacts::Own { is_copy: false, .. }) if is_blank => Some(Loaded::Nothing),
             (DataSource::Snapshot, SnapshotFacts::Own { is_copy: false, .. }) => {
                 let age_ms = |secs: i64| self.clock.now().0.checked_sub(secs.checked_mul(1_000)?).filter(|ms| *ms >= 0);
                 Some(Loaded::Snapshot {

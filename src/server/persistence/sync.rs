@@ -107,7 +107,7 @@ impl Server {
         };
         let file = File::open(path).map_err(unreadable)?;
         let size = file.metadata().map_err(unreadable)?.len();
-        self.load_sync_stream(file, (Some(size), Some(path)), LoadTarget::InPlace, |_| {}, |_| is_ready()).1
+        self.load_sync_stream(file, (Some(size), Some(path)), LoadTarget::InPlace, |_| {}, |_, _| is_ready()).1
     }
 
     /// Loads a dataset from `input`, whose length is `size` if known, and returns the input with the result. After the
@@ -119,7 +119,7 @@ impl Server {
         (size, path): (Option<u64>, Option<&Path>),
         target: LoadTarget,
         keepalive: fn(&mut R),
-        mut is_ready: impl FnMut(&mut R) -> bool,
+        mut is_ready: impl FnMut(&mut Server, &mut R) -> bool,
     ) -> (R, Result<LoadedDataset, SyncLoadError>) {
         self.begin_loading(size.unwrap_or(0));
         let mut loader = self.new_loader(LOAD_MODE);
@@ -134,7 +134,7 @@ impl Server {
         }
         let mut reader = Reader::new(input, read_options(&self.ks, &self.config, size));
         let mut outcome = loader.run_with_keepalive(self, &mut reader, keepalive);
-        while outcome.is_ok() && !is_ready(reader.input()) {
+        while outcome.is_ok() && !is_ready(self, reader.input()) {
             std::thread::sleep(READY_POLL_INTERVAL);
             outcome = self.loading_progress(reader.file_offset(), true);
         }

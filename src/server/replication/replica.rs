@@ -116,18 +116,22 @@ impl Replication {
     /// Returns the replication id and offset with which a demoted master requests a partial resync. These are normally
     /// its own, which the new master may know. If nothing has been written since startup, the id of the loaded RDB is
     /// used instead, because a server that replaced this one while it was down knows only that id.
-    fn resume_point_as_master(&mut self) -> Resume {
+    ///
+    /// A master that is behind a replica needs a full sync, which keeps its snapshot as the pre-sync copy. An operator may
+    /// have killed it to save that snapshot from a mistaken deletion.
+    fn resume_point_as_master(&mut self) -> Option<Resume> {
         let is_unchanged = self.is_at_loaded_position();
         match self.resume_at_start.take().filter(|_| is_unchanged) {
+            _ if self.restart.is_behind() => None,
             Some(saved) => {
                 let has_diverged = self.ids.has_diverged_from(saved.id);
                 self.ids.adopt(saved.id);
                 if has_diverged {
                     self.ids.mark_diverged(saved.id);
                 }
-                saved
+                Some(saved)
             }
-            None => Resume { id: self.ids.id, offset: self.backlog.offset(), db: None },
+            None => Some(Resume { id: self.ids.id, offset: self.backlog.offset(), db: None }),
         }
     }
 
@@ -173,7 +177,7 @@ impl Server {
         } else {
             let resume = self.replication.resume_point_as_master();
             self.replication.backlog.activate();
-            self.begin_following(address, Some(resume));
+            self.begin_following(address, resume);
         }
         self.run_master_link_actions();
         true

@@ -46,6 +46,7 @@ impl Server {
             age_ms,
             has_data: self.ks.total_keys() > 0 || !self.functions.libraries().is_empty(),
             is_watched: self.config.is_eligible_replica() && self.pubsub.subscribers(Kind::Channel, HELLO_CHANNEL) > 0,
+            has_diverged: replica.link.skipped_at.is_some() || self.persistence.aof.differs_from_stream,
         })
     }
 
@@ -96,6 +97,21 @@ impl Server {
     /// Returns true if this server refuses clients, because it has restarted with older data than a replica.
     pub(crate) fn is_behind_replica(&self) -> bool {
         self.exec.has_flag(SlowPathFlags::BEHIND)
+    }
+
+    /// Returns the data that this master has loaded after a crash, if it is unchanged and a replica may yet prove newer.
+    pub(crate) fn unconfirmed_data(&self) -> Option<Loaded> {
+        let is_unchanged = self.exec.total_changes == 0 && !self.persistence.aof.differs_from_stream;
+        self.replication.restart.unconfirmed().filter(|_| is_unchanged && !self.replication.is_replica())
+    }
+
+    /// Returns true if a shutdown should keep the snapshot. A new one of outdated data would look recent to the next start.
+    pub(crate) fn keeps_snapshot_of_crash(&self) -> bool {
+        let path = self.config.snapshot_path();
+        self.is_behind_replica()
+            || matches!(self.unconfirmed_data(), Some(Loaded::Snapshot { .. }))
+                && path == self.persistence.aof.configured_snapshot()
+                && path.is_file()
     }
 
     /// Must be called after each input to the check, and after each role change.

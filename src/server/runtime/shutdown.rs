@@ -292,8 +292,7 @@ impl Server {
         }
         self.persistence.aof.record_leftover_at_exit(&self.config);
         let save = match options.saving {
-            // A new snapshot of outdated data would look recent to the next start.
-            ShutdownSave::ByConfig => !self.config.save.is_empty() && !self.is_behind_replica(),
+            ShutdownSave::ByConfig => !self.config.save.is_empty() && !self.keeps_snapshot_of_crash(),
             ShutdownSave::Yes => true,
             ShutdownSave::No => false,
         };
@@ -330,7 +329,7 @@ impl Server {
         // A restored AOF does not end at this server's replication offset.
         is_clean &= !self.is_aof_replaced() && !self.persistence.aof.has_lost_files();
         // A restart must not put outdated data in charge.
-        is_clean &= !self.replication.restart.is_behind();
+        is_clean &= !self.replication.restart.is_behind() && self.unconfirmed_data().is_none();
         if let Err(error) = self.finish_aof() {
             // Exit although the final AOF write failed. The clients of those writes have received errors.
             log::warn!("{error}. Exiting anyway.");

@@ -253,6 +253,7 @@ fn presync_copy_without_an_aof_has_the_keys_that_were_never_saved() {
         send(server.client(), &format!("SAVE;{}", set_keys(KEYS)));
         replace_data(server.port, &master);
         assert_eq!(server.client().call(&["DBSIZE"]), Reply::Int(0), "{load}");
+        assert!(server.log().contains("Background saving terminated with success"), "{load}");
         run_logged_commands(&server.log());
         assert_eq!(server.client().call(&["DBSIZE"]), Reply::Int(KEYS), "{load}");
     }

@@ -1,5 +1,7 @@
 //! A master that restarts with older data than its replica copies the data back, if no sentinel replaces it.
 
+use nix::sys::signal::Signal;
+
 use super::crashed_master::{add_replica, has_new_key, pair, wait_for_sync, wait_until_behind, watch};
 use crate::harness::{Reply, TempDir, wait_until};
 
@@ -48,8 +50,28 @@ fn master_copies_the_data_back_if_the_sentinels_do_not_act() {
     master.start();
     wait_until_behind(&master);
     master.ok("CONFIG SET repl-timeout 3");
+    wait_until("the grace period", || master.log().contains("No sentinel has replaced this master"));
+    for command in ["PING", "SET a 1"] {
+        assert!(matches!(master.run(command), Reply::Error(text) if text.starts_with("LOADING")), "{command}");
+    }
     wait_until("the copy", || has_new_key(&master));
-    assert!(master.log().contains("No sentinel has replaced this master"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn crashed_master_copies_the_data_back_after_a_clean_restart_that_its_replica_has_missed() {
+    for loses_disk in [false, true] {
+        let (mut master, replica) = pair("");
+        replica.signal(Signal::SIGSTOP);
+        master.kill();
+        if loses_disk {
+            master.restore(&TempDir::new());
+        }
+        master.start();
+        master.restart();
+        replica.signal(Signal::SIGCONT);
+        wait_until("the copy", || has_new_key(&master));
+    }
 }
 
 #[test]
@@ -65,6 +87,7 @@ fn copying_master_keeps_its_role_and_serves_its_own_data_after_three_failures() 
                 && replica.client().info("rdb_bgsave_in_progress") == "1"
         });
         assert_eq!(master.client().info("role"), "master");
+        assert_eq!(master.run("HELLO 2").list()[11], crate::harness::bulk("master"));
         assert_eq!(master.client().config("replicaof"), "");
         replica.ok(&format!("CONFIG SET rdb-key-save-delay {}", if attempt == 3 { 0 } else { 100_000_000 }));
         replica.run("CLIENT KILL TYPE replica");

@@ -72,6 +72,7 @@ fn sentinel_replaces_and_demotes_a_master_that_restarts_behind_its_replica() {
                 client.and_then(|mut it| it.try_call(&[&["EXISTS", "new"]])) == Some(Reply::Int(1))
             });
         }
+        assert!(master.log().contains(".presync-"), "the demoted master keeps its snapshot");
     }
 }
 
@@ -104,11 +105,14 @@ fn master_that_is_behind_serves_nothing_until_an_administrator_puts_it_in_charge
 #[test]
 #[ignore = "slow"]
 fn master_stays_in_charge_if_an_operator_has_chosen_its_data_or_the_replica_is_late() {
-    for case in ["clean stop", "restored snapshot", "restarted replica", "late replica"] {
+    for case in ["clean stop", "restored snapshot", "restarted replica", "late replica", "changed replica"] {
         let (mut master, mut replica) = pair("");
         if case == "clean stop" {
             master.client().send(&["SHUTDOWN", "NOSAVE"]);
             master.wait_for_exit();
+        }
+        if case == "changed replica" {
+            ["CONFIG SET replica-read-only no", "SET old local"].into_iter().for_each(|it| replica.ok(it));
         }
         if master.is_up() {
             master.kill();

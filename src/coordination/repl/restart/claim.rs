@@ -3,7 +3,7 @@
 //! The replica sends it as a value of `REPLCONF capa`, because every server ignores an unknown capability:
 //!
 //! ```text
-//! followed:REPLICATION_ID,OFFSET,AGE_MS,HAS_DATA,IS_WATCHED
+//! followed:REPLICATION_ID,OFFSET,AGE_MS,HAS_DATA,IS_WATCHED,HAS_DIVERGED
 //! ```
 
 use std::fmt;
@@ -23,26 +23,30 @@ pub struct Claim {
     pub has_data: bool,
     /// Sentinels monitor the replica, and may promote it.
     pub is_watched: bool,
+    /// The replica has skipped a command or has changes of its own, so its offset does not describe its data.
+    pub has_diverged: bool,
 }
 
 impl Claim {
     /// Ignores further fields, which a later release may add.
     pub(crate) fn parse(value: &[u8]) -> Option<Claim> {
         let fields: Vec<&str> = str::from_utf8(value).ok()?.strip_prefix(PREFIX)?.split(',').collect();
-        let [id, offset, age_ms, has_data, is_watched, ..] = fields[..] else { return None };
+        let [id, offset, age_ms, has_data, is_watched, has_diverged, ..] = fields[..] else { return None };
         Some(Claim {
             id: RunId::parse(id.as_bytes())?,
             offset: offset.parse().ok()?,
             age_ms: age_ms.parse().ok().filter(|age| *age >= 0)?,
             has_data: has_data == "1",
             is_watched: is_watched == "1",
+            has_diverged: has_diverged == "1",
         })
     }
 }
 
 impl fmt::Display for Claim {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Claim { id, offset, age_ms, has_data, is_watched } = *self;
-        write!(f, "{PREFIX}{id},{offset},{age_ms},{},{}", u8::from(has_data), u8::from(is_watched))
+        let Claim { id, offset, age_ms, has_data, is_watched, has_diverged } = *self;
+        let [has_data, is_watched, has_diverged] = [has_data, is_watched, has_diverged].map(u8::from);
+        write!(f, "{PREFIX}{id},{offset},{age_ms},{has_data},{is_watched},{has_diverged}")
     }
 }

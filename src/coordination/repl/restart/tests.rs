@@ -12,7 +12,7 @@ fn id(byte: u8) -> RunId {
 
 /// The claim of a replica that has followed the id 1 until a second ago.
 fn claim(offset: u64) -> Claim {
-    Claim { id: id(1), offset, age_ms: 1_000, has_data: true, is_watched: true }
+    Claim { id: id(1), offset, age_ms: 1_000, has_data: true, is_watched: true, has_diverged: false }
 }
 
 fn snapshot(position: Option<(RunId, u64)>, age_ms: i64) -> Loaded {
@@ -30,7 +30,32 @@ fn master_stops_waiting_for_a_replica_that_has_restarted() {
     let mut check = RestartCheck::open(Loaded::Nothing, START);
     assert_eq!(sync(&mut check, 0, Some(claim(1))), Refuse);
     assert_eq!(check.on_sync(START.plus(4_000), None, "replica"), Refuse);
+    assert_eq!(check.on_sync(START.plus(4_001), None, "replica"), Refuse);
+    assert!(!check.awaits_failover());
+    assert_eq!(check.on_sync(START.plus(4_002 + GRACE_MS), None, "replica"), Admit);
+
+    let mut check = RestartCheck::open(Loaded::Nothing, START);
+    assert_eq!(sync(&mut check, 0, Some(Claim { is_watched: false, ..claim(1) })), Refuse);
     assert_eq!(check.on_sync(START.plus(4_001), None, "replica"), Admit);
+}
+
+#[test]
+fn master_waits_for_its_demotion_if_one_of_its_replicas_may_have_been_promoted() {
+    let mut check = RestartCheck::open(Loaded::Nothing, START);
+    assert_eq!(check.on_sync(START, Some(claim(5)), "promoted"), Refuse);
+    assert_eq!(sync(&mut check, LIMIT_MS + 1, Some(claim(5))), Refuse);
+    assert!(check.is_behind() && !check.awaits_failover());
+    let end = LIMIT_MS + 1 + GRACE_MS + DEMOTION_MS;
+    assert_eq!(sync(&mut check, end, Some(claim(5))), Refuse);
+    assert_eq!(sync(&mut check, end + 1, Some(claim(5))), CopyBack);
+}
+
+#[test]
+fn loaded_data_is_unconfirmed_until_a_replica_syncs() {
+    let mut check = RestartCheck::open(Loaded::Nothing, START);
+    assert_eq!(check.unconfirmed(), Some(Loaded::Nothing));
+    assert_eq!(sync(&mut check, 0, None), Admit);
+    assert_eq!(check.unconfirmed(), None);
 }
 
 #[test]
@@ -41,6 +66,8 @@ fn master_is_behind_only_a_replica_with_newer_data() {
         ("both are empty", Loaded::Nothing, Some(Claim { has_data: false, ..claim(700) }), false),
         ("later writes", at_500, Some(claim(501)), true),
         ("later flush", at_500, Some(Claim { has_data: false, ..claim(501) }), true),
+        ("diverged replica", at_500, Some(Claim { has_diverged: true, ..claim(501) }), false),
+        ("diverged replica, empty start", Loaded::Nothing, Some(Claim { has_diverged: true, ..claim(501) }), true),
         ("complete snapshot", at_500, Some(claim(500)), false),
         ("lagging replica", at_500, Some(claim(499)), false),
         ("new, restarted or Redis replica", at_500, None, false),
@@ -78,7 +105,9 @@ fn master_that_is_behind_refuses_every_replica_for_a_limited_time() {
     assert_eq!(sync(&mut check, 100, Some(claim(1))), Refuse);
     assert_eq!(sync(&mut check, 100 + LIMIT_MS, None), Refuse);
     assert_eq!(sync(&mut check, 101 + LIMIT_MS, None), Refuse);
-    assert_eq!(sync(&mut check, 102 + LIMIT_MS, Some(claim(1))), Admit);
+    let end = 101 + LIMIT_MS + GRACE_MS + DEMOTION_MS;
+    assert_eq!(sync(&mut check, end, None), Refuse);
+    assert_eq!(sync(&mut check, end + 1, Some(claim(1))), Admit);
     assert!(check.is_closed());
 }
 
@@ -86,7 +115,12 @@ fn master_that_is_behind_refuses_every_replica_for_a_limited_time() {
 fn master_copies_from_the_best_running_replica_unless_sentinels_may_still_act() {
     let alone = |offset| Claim { is_watched: false, ..claim(offset) };
     let outdated = Claim { id: id(2), age_ms: 500_000, ..alone(9_000) };
-    let table: [(&str, &[(i64, Claim, Verdict)]); 6] = [
+    let diverged = Claim { has_diverged: true, ..alone(6) };
+    let table: [(&str, &[(i64, Claim, Verdict)]); 7] = [
+        (
+            "diverged replica",
+            &[(0, diverged, Refuse), (9, alone(5), Refuse), (1_000, diverged, Refuse), (1_009, alone(5), CopyBack)],
+        ),
         ("one replica", &[(0, alone(5), Refuse), (999, alone(5), Refuse), (1_000, alone(5), CopyBack)]),
         (
             "higher offset",
@@ -98,7 +132,16 @@ fn master_copies_from_the_best_running_replica_unless_sentinels_may_still_act() 
         ),
         ("best replica fails", &[(0, alone(6), Refuse), (3_000, alone(5), Refuse), (3_001, alone(5), CopyBack)]),
         ("one of two is watched", &[(0, alone(5), Refuse), (9, claim(5), Refuse), (2_000, alone(5), Refuse)]),
-        ("idle sentinels", &[(0, claim(5), Refuse), (LIMIT_MS, claim(5), Refuse), (LIMIT_MS + 1, claim(5), CopyBack)]),
+        (
+            "idle sentinels",
+            &[
+                (0, claim(5), Refuse),
+                (LIMIT_MS, claim(5), Refuse),
+                (LIMIT_MS + 1, claim(5), Refuse),
+                (LIMIT_MS + 1 + GRACE_MS, claim(5), Refuse),
+                (LIMIT_MS + 2 + GRACE_MS, claim(5), CopyBack),
+            ],
+        ),
     ];
     for (name, requests) in table {
         let mut check = RestartCheck::open(Loaded::Nothing, START);
@@ -126,7 +169,7 @@ fn slow_copy_continues_and_three_failed_ones_end_the_wait() {
 
 #[test]
 fn claim_matches_its_wire_format() {
-    let text = format!("followed:{},77,1000,1,0", id(1));
+    let text = format!("followed:{},77,1000,1,0,0", id(1));
     let sent = Claim { is_watched: false, ..claim(77) };
     assert_eq!(sent.to_string(), text);
     assert_eq!(Claim::parse(text.as_bytes()), Some(sent));

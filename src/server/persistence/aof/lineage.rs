@@ -83,7 +83,7 @@ impl Aof {
         }
     }
 
-    pub(in crate::persistence) fn configured_snapshot(&self) -> &Path {
+    pub(crate) fn configured_snapshot(&self) -> &Path {
         &self.configured.snapshot
     }
 

@@ -1,6 +1,6 @@
 //! Saves the dataset that a full sync is about to replace, so that the pre-sync copy of a server without an AOF is complete.
 //!
-//! Invariants: the save begins only when the master's data has been stored, so it cannot take that disk space. Its
+//! Invariants: if the master's data goes to a file, the save begins after that, so it cannot take that disk space. Its
 //! failure fails neither the sync nor later writes.
 //!
 //! Counterpart in C Redis: none.
@@ -13,8 +13,14 @@ use crate::persistence::sync::ValidatedRdb;
 
 /// A received RDB whose load waits for the background save of the old dataset.
 pub(super) struct PendingLoad {
-    validated: ValidatedRdb,
-    is_saving: bool,
+    pub validated: ValidatedRdb,
+    pub save: PresyncSave,
+}
+
+/// The background save of the old dataset, if one was needed.
+#[derive(Clone, Copy)]
+pub(super) struct PresyncSave {
+    pub is_saving: bool,
     was_last_save_ok: bool,
 }
 
@@ -43,7 +49,7 @@ impl Server {
 
     /// Starts to save the old dataset in the background, if that is needed. A foreground save of a large dataset would
     /// make the master and the sentinels time out.
-    pub(super) fn begin_presync_save(&mut self, validated: ValidatedRdb) -> PendingLoad {
+    pub(super) fn begin_presync_save(&mut self) -> PresyncSave {
         let (was_last_save_ok, is_saving) = (self.persistence.last_bgsave_ok, self.needs_presync_save());
         if is_saving {
             log::info!("MASTER <-> REPLICA sync: Saving the old data for the pre-sync copy");
@@ -54,21 +60,28 @@ impl Server {
                 self.save_before_sync();
             }
         }
-        PendingLoad { validated, is_saving, was_last_save_ok }
+        PresyncSave { is_saving, was_last_save_ok }
     }
 
-    pub(super) fn must_wait_for_save(&self, pending: &PendingLoad) -> bool {
-        pending.is_saving && self.persistence.rdb_bgsave_in_progress()
+    pub(super) fn must_wait_for_save(&self, save: PresyncSave) -> bool {
+        save.is_saving && self.persistence.rdb_bgsave_in_progress()
     }
 
-    /// Returns the RDB to load. Call this when `must_wait_for_save` is false.
-    pub(super) fn end_presync_save(&mut self, pending: PendingLoad) -> ValidatedRdb {
-        if pending.was_last_save_ok && !self.persistence.last_bgsave_ok {
+    /// Returns true if a diskless load need not wait for the save. Cron does not reap a child during a load.
+    pub(super) fn poll_presync_save(&mut self, save: PresyncSave) -> bool {
+        if self.must_wait_for_save(save) {
+            self.reap_child_now();
+        }
+        !self.must_wait_for_save(save) || !self.replication.is_replica()
+    }
+
+    /// Keeps a failure of the save from blocking writes.
+    pub(super) fn end_presync_save(&mut self, save: PresyncSave) {
+        if save.was_last_save_ok && !self.persistence.last_bgsave_ok {
             log_failure();
             self.persistence.last_bgsave_ok = true;
             self.update_disk_error_flag();
         }
-        pending.validated
     }
 }
 

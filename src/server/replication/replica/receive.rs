@@ -235,19 +235,19 @@ impl Server {
             Some(pending) => Ok(pending),
             None => {
                 let Some(result) = receiving.validator.poll_result() else { return };
-                result.map(|validated| self.begin_presync_save(validated))
+                result.map(|validated| PendingLoad { validated, save: self.begin_presync_save() })
             }
         };
         match pending {
-            Ok(pending) if self.must_wait_for_save(&pending) => {
+            Ok(pending) if self.must_wait_for_save(pending.save) => {
                 if let Some(receiving) = self.replication.incoming_rdb() {
                     receiving.pending_load = Some(pending);
                 }
                 return;
             }
             Ok(pending) => {
-                let validated = self.end_presync_save(pending);
-                self.load_received_file(&validated);
+                self.end_presync_save(pending.save);
+                self.load_received_file(&pending.validated);
             }
             Err(why) => self.replication.reject_received_rdb(&self.clock, why),
         }
@@ -358,24 +358,27 @@ impl Server {
         let Some(Released { stream, unread, unsent }) = self.links.release(&mut self.net, id) else { return };
         replica.link_state = LinkState::None;
         let source = SocketPayloadReader::new(stream, unread, transfer, timeout_ms, self.start_aof_base_copy());
-        let size = kind.size();
+        let (size, save) = (kind.size(), self.begin_presync_save());
         if target == LoadTarget::InPlace {
             self.flush_for_full_sync();
         } else {
             log::info!("MASTER <-> REPLICA sync: Loading DB in memory");
         }
-        let (mut source, mut loaded) = self.load_sync_stream(
-            source,
-            (size, None),
-            target,
-            SocketPayloadReader::send_keepalive,
-            SocketPayloadReader::poll_copy_done,
-        );
+        let (mut source, mut loaded) =
+            self.load_sync_stream(source, (size, None), target, SocketPayloadReader::send_keepalive, |srv, source| {
+                source.send_keepalive();
+                srv.poll_presync_save(save) && source.poll_copy_done()
+            });
+        self.end_presync_save(save);
         if loaded.is_ok()
             && let Err(error) = source.finish()
         {
             let text = format!("Replication stream's EOF marker is broken: {}", reason(&error));
             loaded = Err((LoadFailure::Corrupt, text));
+        }
+        if loaded.is_ok() && target != LoadTarget::InPlace && !save.is_saving && self.replication.is_replica() {
+            // A writable replica may have made its first own change during the load.
+            self.save_before_sync();
         }
         self.stats.net_repl_input_bytes += source.read;
         let copy = source.copy.take();
@@ -430,7 +433,6 @@ impl Server {
 
     /// Replaces the old dataset with the one loaded into temporary databases.
     fn swap_in(&mut self, arrived: LoadedDataset) {
-        self.save_before_sync();
         self.discard_repl_history();
         self.persistence.on_snapshot_outdated(&self.bio, &self.config);
         log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
