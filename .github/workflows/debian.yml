@@ -26,7 +26,7 @@ jobs:
     runs-on: ${{ inputs.runner }}
     container:
       # The version is fixed, because a new Clippy adds warnings.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces and mounts, and wait for daemons to exit, which needs an init that reaps them. They
       # also use an IPv6 loopback address and many connections. The volume keeps their files off overlayfs.
       options: >-

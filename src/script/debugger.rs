@@ -12,7 +12,8 @@ mod show;
 
 use std::any::Any;
 
-use mlua::{Debug, Function, Lua, Value, VmState};
+use mlua::debug::Debug;
+use mlua::{Function, Lua, Value, VmState};
 use redstart_base::num;
 use redstart_store::call::Args;
 

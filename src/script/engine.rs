@@ -8,7 +8,8 @@
 //!
 //! Counterpart in C Redis: `luaCallFunction`, `luaMaskCountHook`.
 
-use mlua::{DebugEvent, Function, HookTriggers, Lua, Table, Value, VmState};
+use mlua::debug::DebugEvent;
+use mlua::{Function, HookTriggers, Lua, Table, Value, VmState};
 use redstart_base::float::DoubleFormat;
 use redstart_base::resp::{Proto, ReplyBuf};
 
@@ -291,8 +292,9 @@ impl ScriptEngine {
             }
             self.gc_cycles_left = if above_watermark { 3 } else { 1 };
         }
+        // Each step does the work for 1 KiB of allocation.
         // A GC step only fails if a Lua finalizer fails, which is not an error of the script that just ended.
-        if self.sandbox.lua.gc_step_kbytes(GC_STEP_KB).unwrap_or(true) {
+        if (0..GC_STEP_KB).any(|_| self.sandbox.lua.gc_step().unwrap_or(true)) {
             self.gc_cycles_left -= 1;
             let left = self.memory();
             self.gc_threshold =

@@ -6,7 +6,8 @@
 //!
 //! Counterpart in C Redis: `luaCreateFunction`, `luaEngineCreate`.
 
-use mlua::{ChunkMode, Function, Lua};
+use mlua::chunk::ChunkMode;
+use mlua::{Function, Lua};
 
 use super::api::error_message;
 

@@ -333,7 +333,7 @@ pub fn statistics_text() -> Vec<u8> {
     text
 }
 
-/// Returns the allocator's name and version for INFO's `mem_allocator`, such as `jemalloc-5.3.1`.
+/// Returns the allocator's name and version for INFO's `mem_allocator`, such as `jemalloc-5.4.0`.
 pub fn allocator_name() -> String {
     let version = control::<*const c_char>(c"version").filter(|p| !p.is_null()).map(|p| {
         // SAFETY: the `version` control returns a static C string.

@@ -56,7 +56,7 @@ fn server_fields_match_the_process() {
     assert_ne!(client.info("run_id"), client.info("master_replid"));
     assert_eq!(client.info("role"), "master");
     assert_eq!(client.info("connected_clients"), "1");
-    assert!(client.info("mem_allocator").starts_with("jemalloc-5.3."));
+    assert!(client.info("mem_allocator").starts_with("jemalloc-5.4."));
     let listener = format!("name=tcp,bind=*,bind=-::*,port={}", server.port);
     assert_eq!(client.info("listener0"), listener);
 }
