@@ -5,6 +5,8 @@
 //!
 //! Counterpart in C Redis: `sdscatrepr`, which escapes every byte that is not printable ASCII.
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
+
 use crate::quote::repr;
 
 /// Rewrites a sentence for an INFO field. Clients split such lines at every `:`, and take a value with `=` for a list of
@@ -69,9 +71,7 @@ pub fn is_printable(c: char) -> bool {
         ' '..='~' => true,
         // The Hangul fillers count as letters, but are blank.
         '\u{115f}' | '\u{1160}' | '\u{3164}' | '\u{ffa0}' => false,
-        // The standard library exposes its table of printable characters only through `escape_debug`. That function
-        // also escapes a combining mark, unless the mark follows another character.
-        _ => c.escape_debug().len() == 1 || String::from_iter(['a', c]).escape_debug().count() == 2,
+        _ => !matches!(c.general_category_group(), GeneralCategoryGroup::Other | GeneralCategoryGroup::Separator),
     }
 }
 

@@ -9,7 +9,12 @@
 use crate::source::{Finding, Source, follows, paths_at, test_lines};
 
 /// The files (or directories, with a trailing `/`) that may count references. Threads use channels instead.
-pub const SHARING: &[&str] = &["src/os/net/tls/", "src/base/shared_bytes.rs", "src/store/keyspace/entry/buffer.rs"];
+pub const SHARING: &[&str] = &[
+    "src/os/net/tls/",
+    "src/base/shared_bytes.rs",
+    "src/store/keyspace/entry/buffer.rs",
+    "src/tools/stat/own_calls.rs",
+];
 
 /// Token sequences that are forbidden in pure (I/O-free) modules, each with the reason.
 const IMPURE: &[(&[&str], &str)] = &[

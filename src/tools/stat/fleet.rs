@@ -6,7 +6,6 @@
 //! Invariants: a hanging server does not block the others. After the round's time limit, it counts as unreachable until
 //! its thread returns. The threads communicate only through channels.
 
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,7 +24,7 @@ pub struct Member {
     /// The cluster node id, if known.
     pub id: Option<String>,
     pub server: Server,
-    ledger: Arc<Ledger>,
+    ledger: Ledger,
     requests: Sender<SampleOptions>,
     /// The time at which the pending sample was requested, or `None` if no request is pending.
     requested_at: Option<Instant>,
@@ -61,7 +60,7 @@ impl Member {
 
     /// Returns a separate connection for additional commands.
     pub fn new_connection(&self) -> Connection {
-        Connection::with_ledger(self.server.clone(), Arc::clone(&self.ledger))
+        Connection::with_ledger(self.server.clone(), self.ledger.clone())
     }
 
     fn record(&mut self, result: Result<Sample, String>) {
@@ -118,8 +117,8 @@ impl Fleet {
             return;
         }
         let (requests, inbox) = channel();
-        let (results, own, ledger) = (self.results.0.clone(), name.clone(), Arc::<Ledger>::default());
-        let mut conn = Connection::with_ledger(server.clone(), Arc::clone(&ledger));
+        let (results, own, ledger) = (self.results.0.clone(), name.clone(), Ledger::default());
+        let mut conn = Connection::with_ledger(server.clone(), ledger.clone());
         // The sampling thread exits when this server's `Member` or the whole `Fleet` is dropped.
         thread::spawn(move || {
             while let Ok(wants) = inbox.recv() {

@@ -6,6 +6,7 @@
 //! Invariants: the result is exact for a command that no client uses. For another command, it is too high by at most
 //! the pipelines that overlapped the two samples. A sample never waits for an inspection.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const COMMANDS: [&str; 8] = ["scan", "randomkey", "type", "pttl", "memory", "select", "readonly", "hotkeys"];
@@ -18,11 +19,11 @@ fn position(name: &[u8]) -> Option<usize> {
     COMMANDS.iter().position(|command| command.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// The calls on all connections to one server.
-#[derive(Default)]
+/// The calls on all connections to one server. A clone shares the counters, which a sample must read without waiting.
+#[derive(Clone, Default)]
 pub struct Ledger {
-    sent: [AtomicU64; COMMANDS.len()],
-    finished: [AtomicU64; COMMANDS.len()],
+    sent: Arc<[AtomicU64; COMMANDS.len()]>,
+    finished: Arc<[AtomicU64; COMMANDS.len()]>,
 }
 
 impl Ledger {
@@ -34,9 +35,9 @@ impl Ledger {
                 counters[*at].fetch_add(1, Ordering::SeqCst);
             }
         };
-        count(&self.sent);
+        count(&*self.sent);
         let result = exchange();
-        count(&self.finished);
+        count(&*self.finished);
         result
     }
 

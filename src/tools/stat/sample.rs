@@ -6,7 +6,6 @@
 //! sample, with the reason. Sampling never modifies a server or scans its keys.
 
 use std::io;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use redstart_base::resp::encode;
@@ -142,16 +141,16 @@ pub struct Connection {
     /// The error that this server returned for LATENCY HISTOGRAM, cached so that the command is not sent again.
     durations_error: Option<String>,
     pub rejected: details::Rejected,
-    ledger: Arc<Ledger>,
+    ledger: Ledger,
 }
 
 impl Connection {
     pub fn new(server: Server) -> Connection {
-        Connection::with_ledger(server, Arc::default())
+        Connection::with_ledger(server, Ledger::default())
     }
 
     /// Returns a connection whose inspections of keys are known to the samples of all connections with this `ledger`.
-    pub fn with_ledger(server: Server, ledger: Arc<Ledger>) -> Connection {
+    pub fn with_ledger(server: Server, ledger: Ledger) -> Connection {
         Connection { server, session: None, durations_error: None, rejected: details::Rejected::new(), ledger }
     }
 
@@ -192,7 +191,7 @@ impl Connection {
     }
 
     fn try_sample(&mut self, options: SampleOptions) -> Result<Sample, String> {
-        let (counters, own_calls) = Arc::clone(&self.ledger).around(|| match self.counters() {
+        let (counters, own_calls) = self.ledger.clone().around(|| match self.counters() {
             // After a long wait, the replies may describe different moments, and neither need describe the moment `at`.
             Ok(counters) if counters.longest_wait > Duration::from_micros(RECORDED_MAX_US) => self.counters(),
             result => result,

@@ -212,7 +212,11 @@ fn stray_start_without_the_configuration_does_not_replace_the_aof() {
         let dir = kill(run(TempDir::new(), YES, &format!("SET early 1{saves}{many}")));
         let server = start(stop(run(dir, "", stray)), YES);
         assert_eq!(keys(&server), "early late", "{saves} {stray}");
-        assert_eq!(keys_of_copy(&stop(server).join(KEPT_SNAPSHOT)).contains("stray"), stray != "PING");
+        // A stray start that changes nothing may save nothing.
+        let copy = stop(server);
+        let has_stray_key =
+            copy.join(KEPT_SNAPSHOT).exists() && keys_of_copy(&copy.join(KEPT_SNAPSHOT)).contains("stray");
+        assert_eq!(has_stray_key, stray != "PING");
     }
 }
 
