@@ -60,8 +60,8 @@ pub fn update(crc: u64, bytes: &[u8]) -> u64 {
 }
 
 fn by_tables(mut crc: u64, bytes: &[u8]) -> u64 {
-    let mut steps = bytes.chunks_exact(STEP);
-    for step in &mut steps {
+    let (steps, rest) = bytes.as_chunks::<STEP>();
+    for step in steps {
         let head = crc.to_le_bytes();
         crc = 0;
         for (i, &byte) in step.iter().enumerate() {
@@ -69,7 +69,7 @@ fn by_tables(mut crc: u64, bytes: &[u8]) -> u64 {
             crc ^= TABLES[STEP - 1 - i][usize::from(byte)];
         }
     }
-    for &byte in steps.remainder() {
+    for &byte in rest {
         crc = crc >> 8 ^ TABLES[0][usize::from(crc as u8 ^ byte)];
     }
     crc

@@ -8,10 +8,9 @@ pub fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     const R: u32 = 47;
     let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);
-    let words = bytes.chunks_exact(8);
-    let rest = words.remainder();
+    let (words, rest) = bytes.as_chunks::<8>();
     for word in words {
-        let k = u64::from_le_bytes(word.try_into().expect("chunks of eight")).wrapping_mul(M);
+        let k = u64::from_le_bytes(*word).wrapping_mul(M);
         hash = (hash ^ (k ^ k >> R).wrapping_mul(M)).wrapping_mul(M);
     }
     if !rest.is_empty() {

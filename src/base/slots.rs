@@ -91,7 +91,7 @@ static CRC_TABLES: [[u16; 256]; BLOCK] = {
 fn crc(bytes: &[u8]) -> u16 {
     let (head, blocks) = bytes.split_at(bytes.len() % BLOCK);
     let head = crc16::State::<crc16::XMODEM>::calculate(head);
-    blocks.chunks_exact(BLOCK).fold(head, |sum, block| {
+    blocks.as_chunks::<BLOCK>().0.iter().fold(head, |sum, block| {
         let [high, low] = sum.to_be_bytes();
         let first = CRC_TABLES[7][usize::from(block[0] ^ high)] ^ CRC_TABLES[6][usize::from(block[1] ^ low)];
         (2..BLOCK).fold(first, |sum, at| sum ^ CRC_TABLES[BLOCK - 1 - at][usize::from(block[at])])

@@ -41,7 +41,7 @@ impl Settings {
         }
         // Patterns do not match this hidden directive.
         let hidden = call(["CONFIG", "GET", "cluster-databases"])?;
-        let pairs = reply.elements().chunks_exact(2).chain(hidden.elements().chunks_exact(2));
+        let pairs = reply.elements().as_chunks::<2>().0.iter().chain(hidden.elements().as_chunks::<2>().0);
         // Old Redis releases reply with null for a directive that is not set.
         let text = |reply: &Reply| String::from_utf8_lossy(reply.text().unwrap_or_default()).into_owned();
         let values = pairs.map(|pair| (text(&pair[0]), text(&pair[1]))).collect();

@@ -159,7 +159,7 @@ fn keys(value: &[u8]) -> Option<u64> {
 /// Parses a list of hosts and ports that are all separated by spaces.
 fn addresses(text: &str) -> Vec<(String, u16)> {
     let words: Vec<&str> = text.split(' ').collect();
-    words.chunks_exact(2).filter_map(|pair| Some((pair[0].to_owned(), pair[1].parse().ok()?))).collect()
+    words.as_chunks::<2>().0.iter().filter_map(|pair| Some((pair[0].to_owned(), pair[1].parse().ok()?))).collect()
 }
 
 /// Returns false for the all-zero replication id, which means that there is none.

@@ -263,7 +263,7 @@ fn load_accumulator(
             let previous = Sample { time: input.unsigned()?, value: input.double()? };
             let [_start, _end, origin, _last_time, has_no_previous, count, _is_reverse] = load_integers(input)?;
             (state.origin, state.count) = (origin, count);
-            state.previous = Some(previous).filter(|_| count > 0 || has_no_previous == 0);
+            state.previous = (count > 0 || has_no_previous == 0).then_some(previous);
         }
     }
     Ok(state)

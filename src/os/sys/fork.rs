@@ -178,7 +178,7 @@ impl ChildReport {
     fn encode(&self) -> [u8; REPORT_SIZE] {
         let words = [self.cow_bytes, self.keys_processed, self.keys_total, u64::from(self.finished)];
         let mut bytes = [0; REPORT_SIZE];
-        for (chunk, word) in bytes.chunks_exact_mut(8).zip(words) {
+        for (chunk, word) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(words) {
             chunk.copy_from_slice(&word.to_ne_bytes());
         }
         bytes

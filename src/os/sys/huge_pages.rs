@@ -150,7 +150,9 @@ fn is_mostly_resident(pagemap: &File, range: usize, page: usize, entries: &mut [
     match pagemap.read_exact_at(entries, (range / page * PAGEMAP_ENTRY_BYTES) as u64) {
         Ok(()) => {
             let missing = entries
-                .chunks_exact(PAGEMAP_ENTRY_BYTES)
+                .as_chunks::<PAGEMAP_ENTRY_BYTES>()
+                .0
+                .iter()
                 .filter(|entry| entry[PAGEMAP_ENTRY_BYTES - 1] & 0x80 == 0)
                 .count();
             Ok(missing * page <= MAX_MISSING_BYTES)

@@ -164,7 +164,7 @@ pub(super) fn check_disk(srv: &Server) -> CmdResult {
 pub(super) fn slots_from(args: Args<'_>, first: usize, are_ranges: bool) -> Result<SlotSet, CmdError> {
     let (mut slots, numbers) = (SlotSet::default(), args.from(first).map(slot_of).collect::<Result<Vec<_>, _>>()?);
     let pairs: Vec<(Slot, Slot)> = match are_ranges {
-        true => numbers.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect(),
+        true => numbers.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])).collect(),
         false => numbers.into_iter().map(|slot| (slot, slot)).collect(),
     };
     for (first, last) in pairs {

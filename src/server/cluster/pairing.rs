@@ -223,7 +223,7 @@ impl Server {
                 node.accept_paired_keys(now_us);
                 None
             }
-            Err(Failure::Unsupported) => Some(NOT_PAIRED).filter(|_| node.core.access() == Access::Closed),
+            Err(Failure::Unsupported) => (node.core.access() == Access::Closed).then_some(NOT_PAIRED),
             Err(Failure::WrongPassword) => Some("the two nodes have different passwords. Give all nodes the same one"),
             Err(Failure::PeerHasNoPassword) => Some("it has no password. Give all nodes the same one"),
             Err(Failure::NoPassword) => Some("it has a password, and this node has none. Give all nodes the same one"),

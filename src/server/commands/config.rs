@@ -87,7 +87,7 @@ fn set(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(CmdError::Syntax);
     }
     let words: Vec<&[u8]> = call.args.from(2).collect();
-    let pairs: Vec<(&[u8], &[u8])> = words.chunks_exact(2).map(|pair| (pair[0], pair[1])).collect();
+    let pairs: Vec<(&[u8], &[u8])> = words.as_chunks::<2>().0.iter().map(|pair| (pair[0], pair[1])).collect();
     let context = SetContext {
         loading: srv.exec.has_flag(SlowPathFlags::LOADING) || srv.exec.has_flag(SlowPathFlags::ASYNC_LOADING),
         protected: srv.config.enable_protected_configs.allows(|| srv.clients.is_local(call.caller.client.index)),

@@ -84,7 +84,7 @@ impl Server {
             return self.close_restart_check();
         }
         let replication = &mut self.replication;
-        let id = Some(replication.ids.id).filter(|_| !replication.is_replica());
+        let id = (!replication.is_replica()).then_some(replication.ids.id);
         replication.restart.tick(self.clock.steady(), id, i64::from(self.config.repl_timeout) * 1_000);
         self.apply_restart_state();
     }

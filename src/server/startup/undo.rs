@@ -63,7 +63,7 @@ struct Fields<'a>(&'a Words);
 
 impl Fields<'_> {
     fn all(&self, name: &str) -> impl Iterator<Item = &[u8]> {
-        self.0.chunks_exact(2).filter(move |pair| pair[0] == name.as_bytes()).map(|pair| &pair[1][..])
+        self.0.as_chunks::<2>().0.iter().filter(move |pair| pair[0] == name.as_bytes()).map(|pair| &pair[1][..])
     }
 
     fn text(&self, name: &str) -> Option<String> {

@@ -224,7 +224,8 @@ impl Checksums {
                 _ => ChecksumFileError::NoHeader,
             });
         }
-        let records: Vec<_> = records.chunks_exact(RECORD_BYTES).map(Record::from_bytes).collect();
+        let records: Vec<_> =
+            records.as_chunks::<RECORD_BYTES>().0.iter().map(|bytes| Record::from_bytes(bytes)).collect();
         let mut last = 0;
         for (i, record) in records.iter().enumerate() {
             let Some(record) = record else { continue };

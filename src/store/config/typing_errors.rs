@@ -105,5 +105,6 @@ fn split_address(line: &str) -> Option<String> {
     let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let host = bracketed.or((!host.contains(':')).then_some(host))?;
     let is_plain = host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:%".contains(c));
-    Some(format!("{} {host} {}", name.escape_ascii(), port.parse::<u16>().ok()?)).filter(|_| is_plain)
+    let port = port.parse::<u16>().ok()?;
+    is_plain.then(|| format!("{} {host} {port}", name.escape_ascii()))
 }

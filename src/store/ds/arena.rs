@@ -99,7 +99,7 @@ impl DefragContext {
     pub(crate) fn reallocate_box<T>(&mut self, boxed: &mut Box<T>) {
         // SAFETY: a box owns a block with the layout of `T`. Nothing can panic before `boxed` is valid again.
         unsafe {
-            let old = NonNull::new_unchecked(Box::into_raw(std::ptr::read(boxed)));
+            let old = Box::into_non_null(std::ptr::read(boxed));
             let new = self.reallocate(old.cast(), Layout::new::<T>());
             std::ptr::write(boxed, Box::from_raw(new.cast().as_ptr()));
         }

@@ -487,7 +487,7 @@ mod tests {
             let alike = (0..model.len()).filter(|i| model[*i] == *string);
             assert!(view.find_all(string).map(|at| view.index_of(at)).eq(alike));
         }
-        let ascending = model.chunks_exact(2).take_while(|pair| pair[0] <= pair[1]).count();
+        let ascending = model.as_chunks::<2>().0.iter().take_while(|pair| pair[0] <= pair[1]).count();
         assert_eq!(view.count_pairs_while(|first, second| first.to_vec() <= second.to_vec()), ascending);
         assert_eq!((at, view.nth(model.len())), (None, None));
     }

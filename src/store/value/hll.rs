@@ -247,7 +247,7 @@ pub(crate) fn count(hll: &[u8]) -> Result<u64, Corrupt> {
     if is_dense(hll) {
         // Use four histograms, so that adjacent registers with equal values do not stall on the same counter.
         let mut partial = [[0u32; 64]; 4];
-        for three in hll[HEADER..].chunks_exact(3) {
+        for three in hll[HEADER..].as_chunks::<3>().0 {
             let values = unpack(three);
             partial.iter_mut().zip(values).for_each(|(counts, value)| counts[value as usize] += 1);
         }

@@ -252,7 +252,7 @@ fn schema_field(attribute: &Reply, is_full: bool) -> Command {
 /// Returns the FT.SYNUPDATE commands for `dump`, a reply of FT.SYNDUMP.
 fn synonym_commands(name: &[u8], dump: &Reply) -> Vec<Command> {
     let mut groups: BTreeMap<Vec<u8>, Command> = BTreeMap::new();
-    for pair in dump.elements().chunks_exact(2) {
+    for pair in dump.elements().as_chunks::<2>().0 {
         for group in pair[1].elements() {
             groups.entry(bytes_of(group)).or_default().push(bytes_of(&pair[0]));
         }

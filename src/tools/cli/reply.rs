@@ -56,7 +56,12 @@ impl Reply {
 
     /// Returns the value for `name` in a RESP3 map or a flat RESP2 array of pairs.
     pub fn field(&self, name: &str) -> Option<&Reply> {
-        self.elements().chunks_exact(2).find(|pair| pair[0].text() == Some(name.as_bytes())).map(|pair| &pair[1])
+        self.elements()
+            .as_chunks::<2>()
+            .0
+            .iter()
+            .find(|pair| pair[0].text() == Some(name.as_bytes()))
+            .map(|pair| &pair[1])
     }
 
     /// Returns the elements of an aggregate reply, or an empty slice for a scalar.

@@ -37,7 +37,7 @@ pub fn fetch(client: &mut Client) -> Vec<ServerCommand> {
 
 /// Parses a COMMAND DOCS reply, which alternates names and descriptions.
 fn parse_docs(docs: &Reply) -> Vec<ServerCommand> {
-    let commands = docs.elements().chunks_exact(2).filter_map(|pair| {
+    let commands = docs.elements().as_chunks::<2>().0.iter().filter_map(|pair| {
         let arguments =
             pair[1].field("arguments").map_or(&[][..], Reply::elements).iter().map(format_argument).collect();
         Some(ServerCommand { name: text(&pair[0])?.to_ascii_lowercase(), arguments })

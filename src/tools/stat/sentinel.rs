@@ -95,8 +95,8 @@ impl SentinelConnection {
 pub fn records(reply: &[u8]) -> Vec<Info> {
     let elements = elements(reply);
     let lists = elements.split(|element| matches!(element, Element::Array(_))).filter(|fields| fields.len() > 1);
-    let field = |pair: &[Element<'_>]| bulk_text(&pair[0]).zip(bulk_text(&pair[1]));
-    lists.map(|fields| fields.chunks_exact(2).filter_map(field).collect()).collect()
+    let field = |pair: &[Element<'_>; 2]| bulk_text(&pair[0]).zip(bulk_text(&pair[1]));
+    lists.map(|fields| fields.as_chunks::<2>().0.iter().filter_map(field).collect()).collect()
 }
 
 fn query_addresses(sentinel: &Server, name: &[u8]) -> Result<Vec<(String, u16)>, String> {

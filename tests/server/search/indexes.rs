@@ -235,7 +235,7 @@ fn search_gives_the_same_answers_on_replicas() {
         assert_eq!(answers(replica, true), answers(master, true), "{load}");
         call(
             master,
-            &format!("FT.CREATE {load} SCHEMA n NUMERIC; FT.ALIASUPDATE {load}2 i; HSET d:1 v {}", &"a".repeat(8)),
+            &format!("FT.CREATE {load} SCHEMA n NUMERIC; FT.ALIASUPDATE {load}2 i; HSET d:1 v {}", "a".repeat(8)),
         );
         wait_until("the replica has the writes", || {
             master.info("master_repl_offset") == replica.info("slave_repl_offset")

@@ -83,10 +83,7 @@ impl Options {
 
     /// Applies the arguments after `REPLCONF`. The error message has no `ERR ` prefix.
     pub fn apply(&mut self, args: &[&[u8]]) -> Result<Replconf, String> {
-        let pairs = args.chunks_exact(2);
-        if !pairs.remainder().is_empty() {
-            return Err("syntax error".to_string());
-        }
+        let (pairs, []) = args.as_chunks::<2>() else { return Err("syntax error".to_string()) };
         for pair in pairs {
             let value = pair[1];
             match pair[0].to_ascii_lowercase().as_slice() {

@@ -116,7 +116,8 @@ fn master_copies_from_the_best_running_replica_unless_sentinels_may_still_act() 
     let alone = |offset| Claim { is_watched: false, ..claim(offset) };
     let outdated = Claim { id: id(2), age_ms: 500_000, ..alone(9_000) };
     let diverged = Claim { has_diverged: true, ..alone(6) };
-    let table: [(&str, &[(i64, Claim, Verdict)]); 7] = [
+    type Step = (i64, Claim, Verdict);
+    let table: [(&str, &[Step]); 7] = [
         (
             "diverged replica",
             &[(0, diverged, Refuse), (9, alone(5), Refuse), (1_000, diverged, Refuse), (1_009, alone(5), CopyBack)],

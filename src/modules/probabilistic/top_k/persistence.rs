@@ -31,7 +31,7 @@ impl ModuleValue for TopK {
         require(entries.len() as u64 == k * ENTRY_LEN as u64, "the heap does not match k")?;
 
         let (mut heap, mut item_bytes) = (Vec::with_capacity(entries.len() / ENTRY_LEN), 0);
-        for entry in entries.chunks_exact(ENTRY_LEN) {
+        for entry in entries.as_chunks::<ENTRY_LEN>().0 {
             let (fingerprint, count) = (field(entry, FINGERPRINT_OFFSET), field(entry, COUNT_OFFSET));
             let mut item = input.string()?;
             require(item.pop() == Some(0), "an item does not end with a zero byte")?;

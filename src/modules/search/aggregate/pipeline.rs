@@ -206,8 +206,8 @@ impl Pipeline {
     pub(super) fn reply_row(&self, row: &[Value], reply: &mut ReplyBuf) {
         let columns = &self.plan.columns;
         let properties = columns.iter().map(|column| (column.name.as_slice(), &row[column.reply_slot]));
-        let fields = self.plan.all_fields.map_or(&[][..], |slot| row[slot].elements()).chunks_exact(2);
-        let fields = fields.filter_map(|pair| match &pair[0] {
+        let fields = self.plan.all_fields.map_or(&[][..], |slot| row[slot].elements()).as_chunks::<2>().0;
+        let fields = fields.iter().filter_map(|pair| match &pair[0] {
             Value::String(name) if columns.iter().all(|column| column.name != *name) => {
                 Some((name.as_slice(), &pair[1]))
             }

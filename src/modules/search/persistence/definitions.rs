@@ -286,7 +286,8 @@ impl Loader<'_> {
         if flags & HAS_SYNONYMS != 0 {
             definition.synonyms = self.list(|loader| Ok((loader.text()?, loader.list(Loader::text)?)))?;
         }
-        definition.temporary_ms = Some(self.unsigned()?).filter(|_| flags & IS_TEMPORARY != 0);
+        let temporary_ms = self.unsigned()?;
+        definition.temporary_ms = (flags & IS_TEMPORARY != 0).then_some(temporary_ms);
         definition.aliases = self.list(Loader::text)?;
         if definition.prefixes.is_empty() {
             definition.prefixes.push(Vec::new());

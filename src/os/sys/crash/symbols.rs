@@ -58,7 +58,7 @@ impl SymbolTable {
         let strings = section(number(table, 0x28, 4) as usize).ok_or_else(unexpected)?;
         let size = usize::try_from(number(table, 0x20, 8)).map_err(|_| unexpected())?;
         let symbols = read(&file, number(table, 0x18, 8), size)?;
-        let functions = symbols.chunks_exact(SYMBOL_BYTES).filter(|s| s[4] & 0xf == FUNCTION).map(|s| {
+        let functions = symbols.as_chunks::<SYMBOL_BYTES>().0.iter().filter(|s| s[4] & 0xf == FUNCTION).map(|s| {
             let begin = number(s, 8, 8);
             Function { begin, end: begin.saturating_add(number(s, 16, 8)), name: number(s, 0, 4) }
         });

@@ -30,9 +30,9 @@ fn count_ones_avx2(bytes: &[u8]) -> u64 {
 
 #[inline(always)]
 fn count_ones_portable(bytes: &[u8]) -> u64 {
-    let words = bytes.chunks_exact(WORD);
-    let rest: u64 = words.remainder().iter().map(|b| b.count_ones() as u64).sum();
-    words.map(|word| word_of(word).count_ones() as u64).sum::<u64>() + rest
+    let (words, rest) = bytes.as_chunks::<WORD>();
+    let rest: u64 = rest.iter().map(|b| b.count_ones() as u64).sum();
+    words.iter().map(|word| word_of(word).count_ones() as u64).sum::<u64>() + rest
 }
 
 /// Returns the number of set bits in a range, which must lie within `bytes`.
@@ -70,12 +70,17 @@ fn skip(bytes: &[u8], byte: u8) -> usize {
     // Skip long runs first. A chunk is uniform if it equals itself shifted by one byte, and libc's `memcmp` checks that
     // with the widest vectors the CPU has.
     const LONG: usize = 1024;
-    let long = bytes.chunks_exact(LONG).take_while(|chunk| chunk[0] == byte && chunk[1..] == chunk[..LONG - 1]).count();
+    let long = bytes
+        .as_chunks::<LONG>()
+        .0
+        .iter()
+        .take_while(|chunk| chunk[0] == byte && chunk[1..] == chunk[..LONG - 1])
+        .count();
     let bytes = &bytes[long * LONG..];
     // Check four words per step with a single comparison, so that the loop can be vectorized.
     const STEP: usize = 4 * WORD;
     let same = |chunk: &[u8]| chunk.iter().fold(0, |difference, b| difference | (b ^ byte)) == 0;
-    let steps = bytes.chunks_exact(STEP).take_while(|chunk| same(chunk)).count();
+    let steps = bytes.as_chunks::<STEP>().0.iter().take_while(|chunk| same(*chunk)).count();
     let rest = &bytes[steps * STEP..];
     long * LONG + steps * STEP + rest.iter().take_while(|b| **b == byte).count()
 }

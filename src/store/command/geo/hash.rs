@@ -118,7 +118,7 @@ impl Cell {
         let moved = |own: u64, between: u64, by: i8| match by {
             // Fill the other axis's bits with ones, so that the carry of the increment propagates across them.
             1 => (self.bits & own | between).wrapping_add(1) & own,
-            -1 => (self.bits & own).wrapping_sub(own & own.wrapping_neg()) & own,
+            -1 => (self.bits & own).wrapping_sub(own.isolate_lowest_one()) & own,
             _ => self.bits & own,
         };
         let (x, y) = (moved(longitude, latitude, east), moved(latitude, !latitude, north));

@@ -145,8 +145,8 @@ pub(in crate::config) fn parse_save(words: &[Vec<u8>]) -> Result<Vec<SavePoint>,
         let value = parse_lenient(word).filter(|&value| value >= min);
         value.and_then(|value| u64::try_from(value).ok()).ok_or_else(|| ConfigError::from(INVALID_SAVE))
     };
-    let point = |pair: &[Vec<u8>]| Ok(SavePoint { seconds: number(&pair[0], 1)?, changes: number(&pair[1], 0)? });
-    words.chunks_exact(2).map(point).collect()
+    let point = |pair: &[Vec<u8>; 2]| Ok(SavePoint { seconds: number(&pair[0], 1)?, changes: number(&pair[1], 0)? });
+    words.as_chunks::<2>().0.iter().map(point).collect()
 }
 
 fn save_text(config: &Config) -> String {
@@ -161,7 +161,7 @@ fn set_output_limits(config: &mut Config, words: &[Vec<u8>]) -> ConfigResult {
         return Err("Wrong number of arguments in buffer limit configuration.".into());
     }
     let mut limits = config.client_output_buffer_limit;
-    for entry in words.chunks_exact(4) {
+    for entry in words.as_chunks::<4>().0 {
         let class = ClientClass::parse(&entry[0])
             .ok_or(ConfigError::from("Invalid client class specified in buffer limit configuration."))?;
         limits[class.index()] = parse_output_limit(&entry[1..])

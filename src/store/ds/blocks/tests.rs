@@ -65,8 +65,8 @@ impl Fixture {
         let pages_in_use = self.blocks.all_pages - self.blocks.free_pages;
         assert_eq!(live_per_page.len(), pages_in_use, "pages in use are those with blocks");
         let mut with_room = 0;
-        for class in SMALLEST_CLASS..CLASSES {
-            let Some(first) = self.blocks.pages[class] else {
+        for (class, first) in self.blocks.pages.iter().enumerate().skip(SMALLEST_CLASS) {
+            let Some(first) = *first else {
                 continue;
             };
             let mut page = first;

@@ -334,7 +334,7 @@ fn packed_table_converts_beyond_its_limits() {
     let mut hash = Hash::default();
     (1..PACKED_TABLE_FIELDS).for_each(|n| _ = hash.set(n.to_string().as_bytes(), b"v", &limits));
     // A replaced value does not count against the size limit.
-    for byte in [b'a', b'b'] {
+    for byte in *b"ab" {
         hash.set(b"long", &[byte; 3000], &limits);
         assert!(matches!(hash, Hash::Packed(_)) && hash.as_ref().encoding() == "hashtable");
     }

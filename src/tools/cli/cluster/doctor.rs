@@ -178,7 +178,7 @@ fn query_peer(options: &Options, addr: &str) -> Result<(Node, Facts), String> {
 fn query_voters(node: &mut Node, known: &[NodeInfo]) -> Vec<String> {
     let reply = node.call(&["CLUSTER", "VOTERS"]).ok();
     let fields = reply.as_ref().map_or(&[][..], |reply| reply.elements());
-    match fields.chunks_exact(2).find(|field| field[0].text() == Some(b"voters")) {
+    match fields.as_chunks::<2>().0.iter().find(|field| field[0].text() == Some(b"voters")) {
         Some(field) => {
             let ids = field[1].elements().iter().filter_map(|id| id.text());
             ids.map(|id| String::from_utf8_lossy(id).into_owned()).collect()

@@ -22,7 +22,7 @@ impl Job {
 
     fn parse(reply: &Reply) -> Job {
         let field = |name: &str| {
-            let mut pairs = reply.elements().chunks_exact(2);
+            let mut pairs = reply.elements().as_chunks::<2>().0.iter();
             let pair = pairs.find(|pair| pair[0].text() == Some(name.as_bytes()));
             pair.and_then(|pair| pair[1].text()).unwrap_or_default()
         };

@@ -314,8 +314,7 @@ impl Node {
     pub fn meet_args(&mut self) -> Vec<String> {
         let port = self.client.server.port;
         let address = self.address().map_or(self.client.server.host.clone(), |address| address.to_string());
-        let bus =
-            Some(self.myself.bus_port.to_string()).filter(|_| port.checked_add(10_000) != Some(self.myself.bus_port));
+        let bus = (port.checked_add(10_000) != Some(self.myself.bus_port)).then(|| self.myself.bus_port.to_string());
         [address, port.to_string()].into_iter().chain(bus).collect()
     }
 

@@ -414,7 +414,11 @@ fn apply_value(digest: &mut u64, step: Step, reply: &Reply, round: &Round, next:
             }
         }
         Step::SortedSet(start) => {
-            items.chunks_exact(2).for_each(|pair| add(digest, hash_number(hash_reply(0, &pair[0]), &pair[1])));
+            items
+                .as_chunks::<2>()
+                .0
+                .iter()
+                .for_each(|pair| add(digest, hash_number(hash_reply(0, &pair[0]), &pair[1])));
             if items.len() == 2 * round.elements {
                 next(Step::SortedSet(start + round.elements));
             }

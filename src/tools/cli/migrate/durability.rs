@@ -28,7 +28,7 @@ impl Durability {
     pub fn read(node: &mut Node) -> Result<Durability, Failure> {
         let parse_points = |text: String| {
             let numbers: Vec<u64> = text.split(' ').filter_map(|word| word.parse().ok()).collect();
-            numbers.chunks_exact(2).map(|point| (point[0], point[1])).collect()
+            numbers.as_chunks::<2>().0.iter().map(|point| (point[0], point[1])).collect()
         };
         Ok(Durability {
             has_aof: node.info("persistence")?.text("aof_enabled") != "0",

@@ -180,7 +180,7 @@ impl<'a> ScanCopy<'a> {
             pair.source.queue(key, &[b"MEMORY", b"USAGE", key]);
         }
         let replies = pair.source.exchange()?;
-        let items = keys.iter().zip(replies.chunks_exact(2)).map(|(key, replies)| Item {
+        let items = keys.iter().zip(replies.as_chunks::<2>().0).map(|(key, replies)| Item {
             key,
             bytes: estimated_bytes(&replies[1]),
             is_stream: replies[0].text() == Some(b"stream"),
@@ -201,7 +201,7 @@ impl<'a> ScanCopy<'a> {
         }
         let replies = pair.source.exchange()?;
         let (streams, placeholder) = (self.streams.entry(db).or_default(), rdb::dump_payload(View::Int(0), false));
-        for (Item { key, is_stream, .. }, replies) in items.iter().zip(replies.chunks_exact(2)) {
+        for (Item { key, is_stream, .. }, replies) in items.iter().zip(replies.as_chunks::<2>().0) {
             replies.iter().try_for_each(|reply| check_key_reply("read", key, reply))?;
             let (from, to) = (pair.source.master_of(key), pair.target.master_of(key));
             let shift = checks::clock_shift(self.plan.source_clocks[from], self.plan.target_clocks[to]);

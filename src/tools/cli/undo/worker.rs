@@ -137,7 +137,7 @@ fn definitions_in(snapshot: &[u8]) -> Definitions {
 fn read_settings(node: &mut Node) -> Result<String, Failure> {
     let command: Vec<&[u8]> = ["CONFIG", "GET"].iter().chain(&SETTINGS).map(|word| word.as_bytes()).collect();
     let reply = node.try_call(&command)?;
-    let pairs = reply.elements().chunks_exact(2);
+    let pairs = reply.elements().as_chunks::<2>().0.iter();
     Ok(pairs.map(|pair| format!("{} {}\n", text_of(&pair[0]), Charset::Ascii.quoted(&bytes_of(&pair[1])))).collect())
 }
 

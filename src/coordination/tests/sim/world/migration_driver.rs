@@ -166,7 +166,7 @@ impl Driver {
                 continue;
             }
             // `World` checks for which time a replaced master may accept writes.
-            let shard = Some(self.servers[node].shard).filter(|_| !self.servers[node].is_replaced);
+            let shard = (!self.servers[node].is_replaced).then_some(self.servers[node].shard);
             if shard.is_some() {
                 if let Some(other) = writer.replace(node) {
                     self.world.fail(&format!("nodes {other} and {node} write slot {}", tracked_slot(index)));
