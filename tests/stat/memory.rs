@@ -98,7 +98,14 @@ fn keys_divides_the_memory_of_redis() {
     for option in ["", "--exact "] {
         let breakdown = Breakdown::of(&format!("{option}{}", address(&server)));
         assert!((breakdown.bytes("session:*") / sessions - 1.0).abs() < 0.03, "{}", breakdown.0);
-        assert!((breakdown.bytes("jobs") / 6.6e6 - 1.0).abs() < 0.15, "{}", breakdown.0);
+        assert!((breakdown.bytes("jobs") / 6.6e6 - 1.0).abs() < 0.1, "{}", breakdown.0);
+    }
+
+    // Even the second estimate of this list covers only its large elements.
+    repeat(&mut server.client(), 202_000, "'RPUSH', 'audit', string.rep('a', i <= 2000 and 9000 or 100)");
+    for option in ["", "--exact "] {
+        let breakdown = Breakdown::of(&format!("{option}{}", address(&server)));
+        assert!((breakdown.bytes("session:*") / sessions - 1.0).abs() < 0.03, "{}", breakdown.0);
         assert_eq!(breakdown.0.contains("collections"), option.is_empty(), "{}", breakdown.0);
     }
 }

@@ -154,16 +154,20 @@ pub fn summary(sample: &Sample) -> Vec<(Cause, Verdict)> {
     if !info.is("loading", "1") && !info.is("async_loading", "1") {
         by_cause.remove(&Cause::Loading);
     }
+    let may_be_old = info.number("uptime_in_seconds").is_some_and(|uptime| uptime >= AGE_MAX_S);
     let finding = |stalls: Vec<&Stall>| {
-        let longest = *stalls.iter().max_by_key(|stall| stall.us)?;
+        let is_current = |stall: &Stall| stall.us >= LONG_US && (!may_be_old || age_s(stall, info).is_some());
+        let longest = *stalls.iter().max_by_key(|stall| (is_current(stall), stall.us))?;
         let recent = stalls.iter().filter(|stall| age_s(stall, info).is_some_and(|age| age < FREQUENT_SPAN_S)).count();
         let level = match longest.us >= LONG_US {
-            true => Level::Warning,
+            true if is_current(longest) => Level::Warning,
+            true => Level::Note,
             false if recent >= FREQUENT => Level::Note,
             false => return None,
         };
         let Explanation { word, what, remedy } = explain(longest, info);
-        let when = age_s(longest, info).map_or(String::new(), |age| format!(", {} ago", format_span(age)));
+        let when =
+            age_s(longest, info).map_or(", at an unknown time".to_owned(), |age| format!(", {} ago", format_span(age)));
         let others =
             if stalls.len() > 1 { format!(" (the longest of {} recorded)", stalls.len()) } else { String::new() };
         Some((longest.us, longest.cause, Verdict::new(level, format!("{word}: {what}{when}{others}"), remedy)))
@@ -184,6 +188,16 @@ mod tests {
         let findings = two_samples(&format!("loading:1 {stall}"), &format!("loading:0 {stall}"))
             .map(|sample| summary(&Sample { stalls: StallHistory::from_section(sample.info.clone()), ..sample }).len());
         assert_eq!(findings, [1, 0]);
+    }
+
+    #[test]
+    fn stall_without_a_time_is_only_a_note_once_it_may_be_a_day_old() {
+        let stall = "stall1:cause=fork,time_ms=0,usec=500000";
+        let levels = two_samples(&format!("uptime_in_seconds:60 {stall}"), &format!("uptime_in_seconds:90000 {stall}"))
+            .map(|sample| {
+                summary(&Sample { stalls: StallHistory::from_section(sample.info.clone()), ..sample })[0].1.level
+            });
+        assert_eq!(levels, [Level::Warning, Level::Note]);
     }
 
     #[test]

@@ -414,11 +414,9 @@ fn apply_value(digest: &mut u64, step: Step, reply: &Reply, round: &Round, next:
             }
         }
         Step::SortedSet(start) => {
-            items
-                .as_chunks::<2>()
-                .0
-                .iter()
-                .for_each(|pair| add(digest, hash_number(hash_reply(0, &pair[0]), &pair[1])));
+            for [member, score] in items.as_chunks().0 {
+                add(digest, hash_number(hash_reply(0, member), score));
+            }
             if items.len() == 2 * round.elements {
                 next(Step::SortedSet(start + round.elements));
             }

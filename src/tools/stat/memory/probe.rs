@@ -18,6 +18,11 @@ const SCAN_COUNT: &[u8] = b"2000";
 /// The number of elements from which Redis estimates the size of a collection. Its default of 5 is too few if the
 /// elements differ in size.
 const ELEMENT_SAMPLES: &[u8] = b"32";
+/// A collection of this size is measured again from more elements, because its error would distort a whole prefix.
+const LARGE_BYTES: u64 = 256 << 10;
+const LARGE_ELEMENT_SAMPLES: &[u8] = b"2000";
+/// The number of such collections in one pipeline.
+const BATCH_LARGE_KEYS: usize = 10;
 
 #[derive(Clone, Debug)]
 pub struct Key {
@@ -58,6 +63,22 @@ impl<'a> Probe<'a> {
         let replies = self.conn.pipeline(&commands)?;
         thread::sleep(begun.elapsed() * self.effort.pause_factor);
         Ok(replies)
+    }
+
+    fn measure_large_collections(&mut self, keys: &mut [Key]) -> Result<(), String> {
+        let mut large: Vec<_> =
+            keys.iter_mut().filter(|key| key.bytes >= LARGE_BYTES && key.kind != "string").collect();
+        for batch in large.chunks_mut(BATCH_LARGE_KEYS) {
+            let commands =
+                batch.iter().map(|key| vec![&b"MEMORY"[..], b"USAGE", &key.name, b"SAMPLES", LARGE_ELEMENT_SAMPLES]);
+            let replies = self.pipeline(commands)?;
+            for (key, reply) in batch.iter_mut().zip(elements(&replies)) {
+                if let Element::Int(bytes @ 0..) = reply {
+                    key.bytes = bytes as u64;
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -116,6 +137,10 @@ impl Keys for Probe<'_> {
             }),
             _ => None,
         };
-        Ok(names.iter().zip(replies.chunks(3)).filter_map(key).collect())
+        let mut keys: Vec<Key> = names.iter().zip(replies.chunks(3)).filter_map(key).collect();
+        if !self.effort.is_exact() {
+            self.measure_large_collections(&mut keys)?;
+        }
+        Ok(keys)
     }
 }
