@@ -297,7 +297,7 @@ impl Cluster {
         self.open_votes.clear();
         self.storage.reset();
         self.reserved_epochs = None;
-        self.assignments = Default::default();
+        (self.assignments, self.recent_imports) = Default::default();
         self.cancel_reservation();
         self.restart_check = None;
         self.access.is_closed = false;

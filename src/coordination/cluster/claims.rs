@@ -243,6 +243,9 @@ impl Cluster {
         if let Some(master) = self.nodes[peer].master.filter(|master| self.owners.slots_of(*master).intersects(claim)) {
             self.nodes[master].successor = Some(self.nodes[peer].id);
         }
+        if let Some(master) = self.nodes[peer].master {
+            self.pass_on_imports(master, peer);
+        }
         self.set_master_role(peer);
     }
 
@@ -266,6 +269,9 @@ impl Cluster {
         // A former replica can also get slots by resharding. Only a master that stays silent counts as replaced.
         self.nodes[sender].successor = None;
         let (epoch, claim) = (message.config_epoch, message.slots.fingerprint() ^ message.config_epoch.rotate_left(32));
+        if is_master {
+            self.settle_imports(facts, sender, epoch, &message.slots);
+        }
         // Record the version from before the claim. A claim can end an import, and then applies to that slot too.
         let inputs = Some((claim, self.owners.version()));
         if self.nodes[sender].processed_claim != inputs {
@@ -315,7 +321,7 @@ impl Cluster {
         let is_distrusted = self.distrusts_claims_of(facts, claimant);
         let is_successor = is_distrusted && self.is_claim_of_successor(claimant, epoch, claim);
         let (mut lost, mut taken_over, mut changed) = (SlotSet::default(), 0, false);
-        let mut changed_owners = BTreeSet::new();
+        let (mut changed_owners, mut reopened) = (BTreeSet::new(), SlotSet::default());
         for slot in claim.iter() {
             let owner = self.owners.of(slot);
             // The owner of a slot being imported changes only through CLUSTER SETSLOT, unless the master that
@@ -334,6 +340,13 @@ impl Cluster {
                 self.on_claim_ignored();
                 continue;
             }
+            if owner == Some(shard) && self.predates_import(facts, slot, claimant, epoch) {
+                reopened.insert(slot);
+                continue;
+            }
+            if claimant == shard {
+                self.record_import(facts, slot);
+            }
             taken_over += usize::from(owner == Some(shard));
             changed_owners.extend(owner);
             if owner == Some(MYSELF) {
@@ -344,19 +357,11 @@ impl Cluster {
             self.owners.assign(&mut self.nodes, slot, Some(claimant));
             changed = true;
         }
+        self.resume_import(facts, &reopened, claimant);
         if !changed {
             return;
         }
-        // With `min-replicas-to-ack`, a new master leaves the slots that its shard may have handed over to their target.
-        let is_replaced =
-            |owner: &&Peer| **owner != MYSELF && self.nodes[**owner].successor == Some(self.nodes[claimant].id);
-        if let Some(old) = changed_owners.iter().find(is_replaced).filter(|_| self.nodes[claimant].has_ack_group()) {
-            self.owners.update_released(*old, &SlotSet::default());
-        }
-        // A node that has taken over a whole shard also takes over its open slot migrations.
-        changed_owners.retain(|owner| self.nodes[*owner].slots == 0);
-        let moves = self.owners.migrating.values_mut().chain(self.owners.importing.values_mut());
-        moves.filter(|other| changed_owners.contains(other)).for_each(|other| *other = claimant);
+        self.on_owners_replaced(changed_owners, claimant);
         self.save_later();
         self.push_action(Action::OwnersChanged);
         // If this shard has lost its last slot, become a replica of its new master. A master that failed during a slot
@@ -368,6 +373,7 @@ impl Cluster {
         } else if taken_over > 0
             && self.nodes[shard].slots == 0
             && !is_distrusted
+            && reopened.is_empty()
             && let Some(master) = self.successor_of(shard).or(may_follow_claimant.then_some(claimant))
         {
             self.follow_new_master(facts, master, master == claimant && taken_over == claim.len());
@@ -375,6 +381,20 @@ impl Cluster {
             self.push_action(Action::DropKeys(lost));
         }
         self.update_state(facts);
+    }
+
+    /// Updates what refers to the masters that have lost slots to `claimant`.
+    fn on_owners_replaced(&mut self, mut owners: BTreeSet<Peer>, claimant: Peer) {
+        // With `min-replicas-to-ack`, a new master leaves the slots that its shard may have handed over to their target.
+        let is_replaced =
+            |owner: &&Peer| **owner != MYSELF && self.nodes[**owner].successor == Some(self.nodes[claimant].id);
+        if let Some(old) = owners.iter().find(is_replaced).filter(|_| self.nodes[claimant].has_ack_group()) {
+            self.owners.update_released(*old, &SlotSet::default());
+        }
+        // A node that has taken over a whole shard also takes over its open slot migrations.
+        owners.retain(|owner| self.nodes[*owner].slots == 0);
+        let moves = self.owners.migrating.values_mut().chain(self.owners.importing.values_mut());
+        moves.filter(|other| owners.contains(other)).for_each(|other| *other = claimant);
     }
 
     /// Like `become_replica_of`, for a change that no admin command on this node has requested.

@@ -25,6 +25,7 @@ use super::manual_failover::ManualFailover;
 use super::nodes::{Address, Flags, Host, Link, MYSELF, Node, Nodes, Peer};
 use super::open_votes::OpenVote;
 use super::pending_claim::PendingClaim;
+use super::recent_imports::RecentImports;
 use super::restart_check::RestartCheck;
 use super::slot_assignment::Assignments;
 use super::slot_migration::Migrations;
@@ -172,6 +173,7 @@ pub struct Cluster {
     pub(super) reserved_epochs: Option<ReservedEpochs>,
     pub(super) pending_claim: Option<PendingClaim>,
     pub(super) assignments: Assignments,
+    pub(super) recent_imports: RecentImports,
     /// The change that records this node's last promotion.
     pub(super) promotion: Sequence,
     actions: VecDeque<Action>,
@@ -209,6 +211,7 @@ impl Cluster {
             reserved_epochs: None,
             pending_claim: None,
             assignments: Assignments::default(),
+            recent_imports: RecentImports::default(),
             promotion: Sequence::default(),
             actions: VecDeque::new(),
             unsaved: true,

@@ -32,6 +32,7 @@ mod pending_claim;
 mod promotion;
 pub(crate) mod publish;
 pub mod quorum;
+mod recent_imports;
 pub(crate) mod replica_migration;
 pub(crate) mod restart_check;
 pub mod slot_assignment;

@@ -9,6 +9,8 @@
 //! 3. Once they have confirmed that, it writes nodes.conf and tells the other nodes. It waits only briefly, because a
 //!    stalled replica must not stop a resharding.
 //!
+//! If the source's claim overtakes this one, the master returns to step 1; see `recent_imports`.
+//!
 //! Invariant: between steps 2 and 3, no message with this master's claim leaves for a node outside its shard.
 //!
 //! Counterpart in Valkey: `clusterCommandSetSlot`, which replicates the command before it applies it.
@@ -26,13 +28,23 @@ use super::wire::{Body, Message};
 const REPLICA_WAIT_MS: i64 = 500;
 /// The shortest interval between pings to a replica whose answer step 1 needs.
 const PING_INTERVAL_MS: i64 = 5;
+/// After this long in step 1, handed-over slots are reported in the log and retried less often.
+const LONG_WAIT_MS: i64 = 2_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Assignments {
-    /// The slots for which a CLUSTER SETSLOT NODE has begun step 1, and which no later SETSLOT has changed.
+    /// The slots for which a CLUSTER SETSLOT NODE has begun step 1, and which no SETSLOT has changed since. A command that
+    /// times out leaves its slot here, because another one may still wait for it.
     requested: SlotSet,
-    /// The importing slots that their owner has handed over, and that wait in step 1.
+    /// The importing slots that wait in step 1 without a command: their owner has handed them over, or their import has
+    /// been resumed.
     handed_over: SlotSet,
+    /// When those slots began to wait.
+    waiting_since: Option<Millis>,
+    /// When they were last tried, once the wait is long.
+    retried_at: Option<Millis>,
+    /// When this master last resumed an import.
+    resumed_at: Option<Millis>,
     /// This master's config epoch and the newest known epoch, when the former became durable.
     claimed_in: (u64, u64),
     announcement: Option<Announcement>,
@@ -85,7 +97,7 @@ impl Cluster {
         action == SetSlotAction::Node(self.nodes.me().id) && !self.owners.is_own(slot)
     }
 
-    /// Ends step 1 for this slot, because an administrator has decided otherwise.
+    /// Ends step 1 for this slot.
     pub(super) fn cancel_assignment(&mut self, slot: Slot) {
         self.assignments.requested.remove(slot);
         self.assignments.handed_over.remove(slot);
@@ -101,7 +113,33 @@ impl Cluster {
     pub(super) fn on_handoff(&mut self, facts: &Facts, from: Peer, slots: &SlotSet) {
         let imported: SlotSet = slots.iter().filter(|slot| self.owners.importing.get(slot) == Some(&from)).collect();
         self.assignments.handed_over.add_all(&imported);
+        if !imported.is_empty() {
+            self.assignments.resumed_at = None;
+        }
         self.advance_assignments(facts);
+    }
+
+    /// Returns slots to the source whose claim has overtaken this shard's, but keeps their keys and takes them again.
+    pub(super) fn resume_import(&mut self, facts: &Facts, slots: &SlotSet, source: Peer) {
+        if slots.is_empty() {
+            return;
+        }
+        for slot in slots.iter() {
+            self.owners.migrating.remove(&slot);
+            self.owners.importing.insert(slot, source);
+            self.owners.assign(&mut self.nodes, slot, Some(source));
+        }
+        self.owners_changed(facts);
+        if self.nodes.me().is_master() {
+            let name = self.nodes[source].display_name();
+            let text =
+                format!("Node {name} took a newer epoch before it gave up the slots {slots}. Importing them again.");
+            self.log(Level::Notice, text);
+            self.assignments.handed_over.add_all(slots);
+            self.assignments.resumed_at = Some(facts.now);
+            self.ping_replicas(facts);
+            self.ping_sources(facts, slots);
+        }
     }
 
     /// Returns true if step 1 is complete, and otherwise advances it.
@@ -162,6 +200,8 @@ impl Cluster {
     /// Performs step 2.
     pub(super) fn take_slot(&mut self, facts: &Facts, slot: Slot) {
         debug_assert!(self.nodes.me().is_master());
+        self.cancel_assignment(slot);
+        self.record_import(facts, slot);
         self.owners.importing.remove(&slot);
         self.owners.migrating.remove(&slot);
         self.owners.assign(&mut self.nodes, slot, Some(MYSELF));
@@ -217,18 +257,44 @@ impl Cluster {
     /// Advances the slots that wait. Called after each ping, PONG and tick.
     pub(super) fn advance_assignments(&mut self, facts: &Facts) {
         self.announce_slots_if_due(facts);
-        if self.assignments.handed_over.is_empty() {
-            return;
+        let is_recent = |time: Option<Millis>, limit: i64| time.is_some_and(|at| facts.now.since(at) < limit);
+        if !self.assignments.handed_over.is_empty() && !is_recent(self.assignments.retried_at, self.replica_wait_ms()) {
+            // The source may be about to announce slots that it got from this master. Overtaking it in turn could make
+            // the two alternate for ever.
+            let defers_to_source = is_recent(self.assignments.resumed_at, 2 * self.replica_wait_ms());
+            self.take_handed_over_slots(facts, defers_to_source);
+            self.back_off_if_waiting_long(facts);
         }
+        if self.assignments.handed_over.is_empty() {
+            (self.assignments.waiting_since, self.assignments.retried_at) = (None, None);
+        }
+    }
+
+    fn take_handed_over_slots(&mut self, facts: &Facts, defers_to_source: bool) {
         for slot in std::mem::take(&mut self.assignments.handed_over).iter() {
             if !self.nodes.me().is_master() || self.owners.is_own(slot) || !self.owners.importing.contains_key(&slot) {
                 continue;
             }
-            if self.prepare_to_take(facts, slot) {
+            if (!defers_to_source || self.owners.is_released(slot)) && self.prepare_to_take(facts, slot) {
                 self.take_slot(facts, slot);
             } else {
                 self.assignments.handed_over.insert(slot);
             }
+        }
+    }
+
+    fn back_off_if_waiting_long(&mut self, facts: &Facts) {
+        let since = *self.assignments.waiting_since.get_or_insert(facts.now);
+        let is_long = facts.now.since(since) >= LONG_WAIT_MS && !self.assignments.handed_over.is_empty();
+        if is_long && self.assignments.retried_at.replace(facts.now).is_none() {
+            let reason = match self.pending_claim {
+                Some(_) => "its new config epoch is on disk",
+                None => {
+                    "a quorum of the voters or all of its replicas answer. Remove lost replicas with CLUSTER FORGET"
+                }
+            };
+            let slots = &self.assignments.handed_over;
+            self.log(Level::Warning, format!("This node cannot take the imported slots {slots} until {reason}."));
         }
     }
 
@@ -255,5 +321,6 @@ impl Cluster {
             self.push_action(Action::Send(to, message));
         }
         self.broadcast_pong(facts, |_| true);
+        self.ping_sources(facts, &announcement.slots);
     }
 }

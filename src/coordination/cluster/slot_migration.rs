@@ -567,6 +567,6 @@ impl Cluster {
         }
         self.on_job_ended(facts, job.name);
         self.migrations.finished.push_front(job);
-        self.migrations.reservation = None;
+        self.migrations.reservation.take_if(|reservation| !reservation.is_shared);
     }
 }

@@ -31,6 +31,8 @@ pub(super) struct Reservation {
     pinged_at: Millis,
     /// The replicas of this master that have passed the ballot's epoch.
     replicas: BTreeSet<Peer>,
+    /// A key-by-key migration needs the epoch too, so the reservation outlasts the jobs.
+    pub is_shared: bool,
 }
 
 impl Cluster {
@@ -63,7 +65,11 @@ impl Cluster {
         if self.has_unsettled_handover() {
             return None;
         }
-        self.advance_reservation(facts, 1, self.is_followed_by_all_replicas(facts))
+        let epoch = self.advance_reservation(facts, 1, self.is_followed_by_all_replicas(facts));
+        if let Some(reservation) = &mut self.migrations.reservation {
+            reservation.is_shared = true;
+        }
+        epoch
     }
 
     /// Returns true if a new epoch would also renew this node's claim to slots that it may have handed over.
@@ -85,7 +91,8 @@ impl Cluster {
             let ballot = self.open_ballot(facts, margin);
             // A voter still votes in its current epoch, so it must move past the reserved one.
             self.new_epoch(1);
-            Reservation { ballot, margin, pinged_at: facts.now.plus(-PING_INTERVAL_MS), replicas: BTreeSet::new() }
+            let pinged_at = facts.now.plus(-PING_INTERVAL_MS);
+            Reservation { ballot, margin, pinged_at, replicas: BTreeSet::new(), is_shared: false }
         });
         let replicas_consent = || self.nodes.replicas_of(MYSELF).all(|(peer, _)| reservation.replicas.contains(&peer));
         if self.has_consent(&reservation.ballot, |peer| peer == MYSELF) || replicas_suffice && replicas_consent() {

@@ -104,7 +104,7 @@ pub struct Node {
     /// The outgoing connection to each peer.
     conns: BTreeMap<Peer, usize>,
     /// The slots whose keys the node must delete. Only the migration driver models keys.
-    dropped: SlotSet,
+    pub dropped: SlotSet,
     pub log: Vec<String>,
 }
 
