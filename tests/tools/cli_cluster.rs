@@ -453,6 +453,43 @@ fn fix_assigns_uncovered_slots() {
 
 #[test]
 #[ignore = "slow"]
+fn fix_repairs_a_cluster_that_has_lost_its_quorum_and_its_replicas() {
+    let mut nodes = Nodes::create_cluster(&[Path::new(SERVER); 10], 10, "1");
+    let (first, source, target) = (nodes.0[0].address(), nodes.0[0].id(), nodes.0[1].id());
+    nodes.wait_until_agreed();
+    nodes.call(&["set", "{06S}", "1"]);
+    assert_eq!(nodes.0[1].call(&["cluster", "setslot", "0", "importing", &source]), "OK");
+    assert_eq!(nodes.0[0].call(&["cluster", "setslot", "0", "migrating", &target]), "OK");
+    let migrate = ["migrate", "127.0.0.1", &nodes.0[1].port, "{06S}", "0", "5000", "auth", "pw"];
+    assert_eq!(nodes.0[0].call(&migrate), "OK");
+    nodes.0[2..].iter_mut().for_each(Node::kill);
+    wait_until("the masters to lose their quorum", || !nodes.0[..2].iter().any(Node::is_cluster_ok));
+    let result = nodes.run(&["fix", &first, "--cluster-fix-with-unreachable-masters"], "yes\n");
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    nodes.wait_until_ok(2);
+    assert_eq!(nodes.0[1].call(&["get", "{06S}"]), "1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn fix_fails_if_it_covers_slots_but_leaves_another_open() {
+    let nodes = Nodes::redstart(3, 3);
+    let (first, source, target) = (nodes.0[0].address(), nodes.0[0].id(), nodes.0[1].id());
+    nodes.call(&["set", "{06S}", "1"]);
+    nodes.0[1].call(&["cluster", "setslot", "0", "importing", &source]);
+    nodes.0[0].call(&["cluster", "setslot", "0", "migrating", &target]);
+    cli(&nodes.0[1].dir, &["-p", &nodes.0[1].port], "asking\nset {06S} 2\n");
+    for node in nodes.0.iter().rev() {
+        node.call(&["config", "set", "cluster-require-full-coverage", "no"]);
+        node.call(&["cluster", "delslots", "16000"]);
+    }
+    let result = nodes.run(&["fix", &first], "yes\n");
+    assert!(result.out.contains("Slots may still be open") && result.out.contains("Covering slot 16000"), "{result:?}");
+    assert_eq!(result.code, Some(1));
+}
+
+#[test]
+#[ignore = "slow"]
 fn target_crash_during_reshard_loses_no_key() {
     let mut nodes = Nodes::redstart(3, 3);
     let (first, ids) = (nodes.0[0].address(), nodes.0.iter().map(Node::id).collect::<Vec<_>>());

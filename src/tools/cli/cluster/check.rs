@@ -72,9 +72,11 @@ impl Cluster<'_> {
         }
         output::step(">>> Check for open slots...");
         let open = self.open_slots();
+        let mut are_closed = true;
         if !open.is_empty() {
             output::error(format!("[WARNING] The following slots are open: {}.", join_slots(&open)));
-            is_healthy = fix && self.close_slots(&open)?;
+            are_closed = fix && self.close_slots(&open)?;
+            is_healthy = are_closed;
         }
         output::step(">>> Check slots coverage...");
         let uncovered = self.uncovered();
@@ -82,7 +84,7 @@ impl Cluster<'_> {
             true => output::success(format!("[OK] All {SLOTS} slots covered.")),
             false => {
                 self.report_error(&format!("[ERR] Not all {SLOTS} slots are covered by nodes.\n"));
-                is_healthy = fix && self.cover(&uncovered)?;
+                is_healthy = fix && self.cover(&uncovered)? && are_closed;
             }
         }
         if self.options.cluster.search_multiple_owners {

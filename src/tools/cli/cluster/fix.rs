@@ -67,9 +67,13 @@ fn join_addrs(cluster: &Cluster<'_>, nodes: &[usize]) -> String {
 }
 
 impl Cluster<'_> {
+    fn unreachable_masters(&self) -> usize {
+        self.unreachable.iter().filter(|line| !line.has("slave")).count()
+    }
+
     /// Returns an error if a master is unreachable, unless the user has forced the repair despite unreachable masters.
     fn require_all_masters(&self, what: &str) -> Result<(), CliError> {
-        let unreachable_masters = self.unreachable.iter().filter(|line| !line.has("slave")).count();
+        let unreachable_masters = self.unreachable_masters();
         if unreachable_masters == 0 || self.options.cluster.fix_with_unreachable_masters {
             return Ok(());
         }
@@ -319,22 +323,33 @@ impl Cluster<'_> {
 
     /// Assigns the slots to `owner`, regardless of their previous owners.
     fn claim(&mut self, owner: usize, slots: &[Slot]) -> Result<(), String> {
-        let node = &mut self.nodes[owner];
-        let id = node.myself.id.clone();
         // Bump the config epoch first, so that this node wins over every other master that claims the slots, including
         // unreachable ones.
-        node.call(&["CLUSTER", "BUMPEPOCH"])?;
-        node.set_slots(slots, &["NODE", &id])?;
-        slots.iter().for_each(|slot| node.myself.slots.insert(*slot));
+        self.nodes[owner].call(&["CLUSTER", "BUMPEPOCH"])?;
+        self.take_slots(owner, slots)?;
+        slots.iter().for_each(|slot| self.nodes[owner].myself.slots.insert(*slot));
         Ok(())
     }
 
-    /// Assigns owners to uncovered slots after asking for confirmation. Returns true if any slot was assigned.
+    /// Runs CLUSTER SETSLOT NODE on the new owner of the slots. Redstart waits for a quorum or for all of its replicas,
+    /// except in a transaction. After the user has given up the unreachable masters, neither may ever answer.
+    pub(super) fn take_slots(&mut self, owner: usize, slots: &[Slot]) -> Result<(), String> {
+        let is_forced = self.options.cluster.fix_with_unreachable_masters && self.unreachable_masters() > 0;
+        let node = &mut self.nodes[owner];
+        let id = node.myself.id.clone();
+        if is_forced && node.call_for_string(&["INFO", "server"])?.contains("redstart_version:") {
+            node.set_slots_in_transaction(slots, &["NODE", &id])
+        } else {
+            node.set_slots(slots, &["NODE", &id])
+        }
+    }
+
+    /// Assigns owners to uncovered slots after asking for confirmation. Returns true if all were assigned.
     pub(crate) fn cover(&mut self, uncovered: &SlotSet) -> Result<bool, CliError> {
         self.require_all_masters("slots coverage")?;
         output::step(">>> Fixing slots coverage...");
         let mut claims = self.query_claims(&uncovered.iter().collect::<Vec<_>>())?;
-        let mut is_covered = false;
+        let mut is_covered = true;
         for (count, description, question) in [
             (0, "have no keys across the cluster", "covering with a random node"),
             (1, "have keys in just one node", "covering with those nodes"),
@@ -349,6 +364,7 @@ impl Cluster<'_> {
             output::line(ranges(&slots_of(&some).into_iter().collect()));
             // Ask even with `--cluster-yes`, because data may be lost.
             if !output::confirm(&format!("Fix these slots by {question}? (type 'yes' to accept): "))? {
+                is_covered = false;
                 continue;
             }
             let smallest = self.masters().into_iter().min_by_key(|at| self.nodes[*at].myself.slots.len());
@@ -364,7 +380,6 @@ impl Cluster<'_> {
                 let done =
                     if count == 2 { self.assign_slots(&all, owner, &[]) } else { self.claim(owner, &slots_of(&all)) };
                 done.map_err(|text| self.nodes[owner].fatal_error(&text))?;
-                is_covered = true;
             }
         }
         Ok(is_covered)

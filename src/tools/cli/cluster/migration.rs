@@ -128,7 +128,7 @@ impl Cluster<'_> {
         // Update the target first. Otherwise a failure at this point would leave the slots without an owner.
         let to = self.nodes[target].myself.id.clone();
         self.wait_for_replicas(target, &[]);
-        self.nodes[target].set_slots(slots, &["NODE", &to])?;
+        self.take_slots(target, slots)?;
         if self.nodes[target].announces_new_slots() {
             self.wait_for_replicas(target, slots);
         }
@@ -470,6 +470,16 @@ impl Node {
 
     pub fn set_slots(&mut self, slots: &[Slot], args: &[&str]) -> Result<(), String> {
         no_errors(&self.call_pipelined(&setslot_requests(slots, args), slots.len())?)
+    }
+
+    pub fn set_slots_in_transaction(&mut self, slots: &[Slot], args: &[&str]) -> Result<(), String> {
+        let mut requests = Vec::new();
+        encode::request(&mut requests, [b"MULTI".as_slice()].into_iter());
+        requests.extend(setslot_requests(slots, args));
+        encode::request(&mut requests, [b"EXEC".as_slice()].into_iter());
+        let replies = self.call_pipelined(&requests, slots.len() + 2)?;
+        no_errors(&replies)?;
+        no_errors(replies[slots.len() + 1].elements())
     }
 
     /// Like `set_slots`, but succeeds if the node has become a replica.
