@@ -2,7 +2,8 @@
 //!
 //! The source lists a slot until it hears of the target's claim. If it takes a newer epoch before that, for whatever
 //! reason, its claim wins although the keys are on the target. The target then resumes the import and takes the slot
-//! again. It cannot simply ignore that claim, because the voters grant no lease for a slot that they assign to another node.
+//! again. It cannot simply ignore that claim, because the voters grant no lease for a slot that they assign to
+//! another node.
 //!
 //! Invariant: a claim that the source made before it gave a slot up deletes no keys while that slot is recorded here.
 //!
