@@ -41,7 +41,7 @@ pub struct Election {
     /// The number of other replicas of the same master that have more data than this one.
     rank: usize,
     ballot: Option<Ballot>,
-    /// The epoch of this election's first ballot.
+    /// The lowest epoch whose votes count.
     first_epoch: u64,
     /// When the last vote request was sent, if any.
     requested_at: Option<Millis>,
@@ -182,21 +182,11 @@ impl Cluster {
     }
 
     fn request_votes(&mut self, facts: &Facts, is_manual: bool) {
-        // Retry in a new epoch, because each master votes once per epoch and another shard's election may have used
-        // this one. The masters also refuse an epoch that has been overtaken.
-        let latest = self.election.ballot.as_ref().filter(|ballot| ballot.epoch == self.current_epoch);
-        let is_open = match latest.zip(self.election.requested_at) {
-            None => false,
-            Some((ballot, _)) if facts.now.since(ballot.opened_at) < EPOCH_MS => true,
-            Some((_, requested_at)) => match self.request_status(facts, requested_at) {
-                RequestStatus::Unknown => return,
-                status => status == RequestStatus::AwaitsDisk,
-            },
-        };
+        let Some(is_open) = self.is_ballot_open(facts) else { return };
         if !is_open {
             let mut ballot = self.open_ballot(facts, 1);
-            // Earlier votes remain valid, because a master does not vote twice on one shard within a short time.
-            match self.election.ballot.take() {
+            // Earlier votes may remain valid, because a master does not vote for two replicas within a short time.
+            match self.election.ballot.take().filter(|_| !self.needs_votes_of_one_epoch()) {
                 Some(earlier) => ballot.consents = earlier.consents,
                 None => self.election.first_epoch = ballot.epoch,
             }
@@ -204,7 +194,30 @@ impl Cluster {
             self.election.ballot = Some(ballot);
         }
         self.election.requested_at = Some(facts.now);
-        self.send_vote_request(facts, self.current_epoch, is_manual);
+        if let Some(ballot) = &self.election.ballot {
+            self.send_vote_request(facts, ballot.epoch, is_manual);
+        }
+    }
+
+    /// Returns false if this replica must retry in a new epoch, and `None` while that is unknown. Each master votes once
+    /// per epoch, and another shard's election may have used this one. The masters also refuse an overtaken epoch.
+    fn is_ballot_open(&mut self, facts: &Facts) -> Option<bool> {
+        let Some((ballot, requested_at)) = self.election.ballot.as_ref().zip(self.election.requested_at) else {
+            return Some(false);
+        };
+        let is_overtaken = ballot.epoch != self.current_epoch;
+        if !is_overtaken && facts.now.since(ballot.opened_at) < EPOCH_MS {
+            return Some(true);
+        }
+        if is_overtaken && !self.needs_votes_of_one_epoch() {
+            return Some(false);
+        }
+        match self.request_status(facts, requested_at) {
+            RequestStatus::Unknown => None,
+            // If candidates on slow disks discarded their votes whenever they overtook each other, none would win.
+            RequestStatus::AwaitsDisk => Some(!is_overtaken || !self.has_idle_majority(requested_at)),
+            RequestStatus::Finished => Some(false),
+        }
     }
 
     pub(super) fn send_vote_request(&mut self, facts: &Facts, epoch: u64, is_forced: bool) {
@@ -253,8 +266,11 @@ impl Cluster {
                     || self.nodes[master].answered_at.is_none_or(is_old)
                     || self.has_mixed_election(master)
             );
-            self.nodes[master].voted_at = Some(facts.now);
-            self.nodes[master].failover_vote = (!message.is_forced).then_some((facts.now, candidate));
+            // A repeated vote does not extend the wait of other replicas, or one that cannot win would block them.
+            if !self.has_voted_recently(facts, master, message) {
+                self.nodes[master].voted_at = Some(facts.now);
+                self.nodes[master].failover_vote = (!message.is_forced).then_some((facts.now, candidate));
+            }
         }
         self.open_vote(candidate, message);
         let sequence = self.storage.request_sync();
@@ -306,11 +322,15 @@ impl Cluster {
         {
             return Some("this node recently answered the candidate's master, which may still accept writes");
         }
-        let limit = if message.is_forced { FORCED_VOTE_GAP_MS } else { 2 * self.settings.node_timeout };
-        if self.nodes[master].voted_at.is_some_and(|at| facts.now.since(at) < limit) {
+        if self.has_voted_recently(facts, master, message) && !self.may_repeat_vote(master, message) {
             return Some("recently voted for another failover of this master");
         }
         self.claim_refusal(candidate, message)
+    }
+
+    fn has_voted_recently(&self, facts: &Facts, master: Peer, request: &Message) -> bool {
+        let limit = if request.is_forced { FORCED_VOTE_GAP_MS } else { 2 * self.settings.node_timeout };
+        self.nodes[master].voted_at.is_some_and(|at| facts.now.since(at) < limit)
     }
 
     fn claim_refusal(&self, candidate: Peer, message: &Message) -> Option<&'static str> {

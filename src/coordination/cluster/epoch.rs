@@ -56,6 +56,21 @@ pub(super) enum RequestStatus {
     Finished,
 }
 
+impl Node {
+    /// Returns true if this voter has answered a ping that was sent after the request.
+    fn has_answered_since(&self, requested_at: Millis) -> bool {
+        self.echoed_ping_sent.max(self.acked_ping_sent) > Some(requested_at)
+    }
+
+    /// Returns true if this voter's consent to the request waits for its disk.
+    fn holds_answer_to(&self, requested_at: Millis) -> bool {
+        // A node that was rolled back to Redis echoes nothing, so its last echo stays old.
+        self.supports_extensions()
+            && self.has_answered_since(requested_at)
+            && self.echoed_ping_sent.is_some_and(|at| at <= requested_at)
+    }
+}
+
 impl Cluster {
     pub(super) fn highest_config_epoch(&self) -> u64 {
         self.nodes.iter().map(|(_, node)| node.config_epoch).max().unwrap_or(0)
@@ -111,14 +126,8 @@ impl Cluster {
     /// A voter does not reply to a request that it refuses, but it answers the next ping. That PONG echoes the time of
     /// the ping, or the time of the request while the voter's consent waits for the disk.
     pub(super) fn request_status(&mut self, facts: &Facts, requested_at: Millis) -> RequestStatus {
-        let has_answered = |node: &Node| node.echoed_ping_sent.max(node.acked_ping_sent) > Some(requested_at);
-        // A node that was rolled back to Redis echoes nothing, so its last echo stays old.
-        let awaits_disk = |node: &Node| {
-            node.supports_extensions()
-                && has_answered(node)
-                && node.echoed_ping_sent.is_some_and(|at| at <= requested_at)
-        };
-        if self.nodes.iter().any(|(peer, node)| awaits_disk(node) && self.is_voting_member(peer)) {
+        let has_answered = |node: &Node| node.has_answered_since(requested_at);
+        if self.nodes.iter().any(|(peer, node)| node.holds_answer_to(requested_at) && self.is_voting_member(peer)) {
             return RequestStatus::AwaitsDisk;
         }
         if facts.now.since(requested_at) > self.election_ms()
@@ -132,6 +141,12 @@ impl Cluster {
             }
         }
         RequestStatus::Unknown
+    }
+
+    /// Returns true if a majority has finished with the request, so that a new ballot need not wait for the others.
+    pub(super) fn has_idle_majority(&self, requested_at: Millis) -> bool {
+        let is_idle = |node: &Node| node.has_answered_since(requested_at) && !node.holds_answer_to(requested_at);
+        self.is_majority(|peer| is_idle(&self.nodes[peer]))
     }
 
     pub(super) fn is_ballot_current(&self, ballot: &Ballot) -> bool {

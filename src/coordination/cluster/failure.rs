@@ -56,8 +56,10 @@ pub enum DownReason {
     AwaitingVoterConfig,
     /// No quorum is reachable. Holds the number of reachable masters and the number of all masters.
     Minority(usize, usize),
-    /// Another node of this shard has received votes, and may have won.
-    OpenVote,
+    /// Under the standard quorum, this master's lease has ended before any other master has timed out.
+    NoLease,
+    /// Another node of this shard has received votes, and may have won. Holds that node, if it is known.
+    OpenVote(Option<NodeId>),
     /// The cluster looks healthy again, but this master may not have learned yet that it was replaced.
     Rejoining,
     None,
@@ -86,9 +88,16 @@ impl std::fmt::Display for DownReason {
                  remove them with CLUSTER FORGET",
             ),
             DownReason::Minority(some, all) => write!(f, "only {some} of {all} masters can be reached"),
-            DownReason::OpenVote => {
-                f.write_str("a replica has received votes to replace this master, and the outcome is not known yet")
-            }
+            DownReason::NoLease => f.write_str(
+                "no majority of the masters has renewed this master's lease; check its cluster bus connections",
+            ),
+            DownReason::OpenVote(replica) => write!(
+                f,
+                "{} has received votes to replace this master, and the outcome is not known yet; bring back that \
+                 replica or the unreachable masters, or run CLUSTER BUMPEPOCH here, which discards any writes that the \
+                 replica has accepted",
+                replica.map_or("a replica".to_owned(), |id| format!("replica {id}"))
+            ),
             DownReason::Rejoining => f.write_str("this node has just rejoined the cluster and may have been replaced"),
             DownReason::None => f.write_str("nothing is missing"),
         }
@@ -354,7 +363,8 @@ impl Cluster {
             DownReason::None if !self.state.is_ok && self.may_be_replaced(facts) => DownReason::Rejoining,
             why => why,
         };
-        if matches!(why, DownReason::Minority(..)) && self.nodes.me().owns_slots() {
+        let is_minority = matches!(why, DownReason::Minority(..) | DownReason::NoLease);
+        if is_minority && self.nodes.me().owns_slots() {
             self.stall_detector.minority_at = Some(facts.now);
         }
         let is_ok = why == DownReason::None;
@@ -362,10 +372,7 @@ impl Cluster {
             let (state, level) = if is_ok { ("ok", Level::Notice) } else { ("fail", Level::Warning) };
             let reason = if is_ok { String::new() } else { format!(": {why}") };
             self.log(level, format!("Cluster state changed: {state}{reason}"));
-            if matches!(why, DownReason::Minority(..))
-                && !self.has_voter_config()
-                && self.nodes.slot_owners().count() < 3
-            {
+            if is_minority && !self.has_voter_config() && self.nodes.slot_owners().count() < 3 {
                 self.log(Level::Warning, self.no_config_reason(facts).no_failover_warning());
             }
             self.push_action(Action::OwnersChanged);
@@ -414,8 +421,11 @@ impl Cluster {
         // down.
         let needs_lease = self.nodes.me().owns_slots() && !self.manual_failover.is_paused();
         if needs_lease && self.revalidation_deadline(facts.now).is_none_or(|ends| facts.now >= ends) {
-            let is_outvoted = self.meets_open_vote(facts);
-            return if is_outvoted { DownReason::OpenVote } else { DownReason::Minority(reached, voters.len()) };
+            return match () {
+                _ if self.meets_open_vote(facts) => DownReason::OpenVote(self.possible_winner()),
+                _ if reached == voters.len() && !self.has_voter_config() => DownReason::NoLease,
+                _ => DownReason::Minority(reached, voters.len()),
+            };
         }
         DownReason::None
     }

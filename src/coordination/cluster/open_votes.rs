@@ -9,7 +9,8 @@
 //!
 //! A winner accepts no write before a majority has answered it as a master, so a reconfirmation loses none.
 //!
-//! Invariant: a master's lease does not count the answer of a voter that has an open vote against it.
+//! Invariants: a master's lease does not count the answer of a voter that has an open vote against it. A winner takes
+//! the epoch in which a majority has voted for it.
 //!
 //! Counterpart in C Redis: none.
 
@@ -66,6 +67,19 @@ impl Cluster {
         !self.has_voter_config()
             && self.nodes.slot_owners().nth(1).is_some()
             && !self.nodes.iter().any(|(_, node)| takes_part(node) && node.ignores_open_votes())
+    }
+
+    /// Returns true if this replica must not count votes from its earlier ballots. It would win in an epoch that those
+    /// voters do not know, and that a reconfirmation therefore need not exceed.
+    pub(super) fn needs_votes_of_one_epoch(&self) -> bool {
+        self.uses_open_votes(self.shard_master()) && !self.rule_disabled(Rule::VotesCountForOneEpoch)
+    }
+
+    /// Returns true if this node's latest vote on the slots of `master` is open and was for the sender, which needs it
+    /// again in each new epoch.
+    pub(super) fn may_repeat_vote(&self, master: Peer, request: &Message) -> bool {
+        let latest = self.open_votes.iter().rfind(|vote| vote.slots.intersects(&request.slots));
+        latest.is_some_and(|vote| vote.candidate == request.sender) && self.uses_open_votes(master)
     }
 
     /// Records this node's vote for the request of `candidate`.
@@ -154,6 +168,13 @@ impl Cluster {
         let refuses = |(peer, node): (Peer, &Node)| node.needs_new_epoch && self.is_responsive(facts, peer);
         self.nodes.me().owns_slots()
             && (self.has_voted_for_rival() || self.nodes.slot_owners().any(refuses) && self.uses_open_votes(MYSELF))
+    }
+
+    /// Returns the replica that may have replaced this master, if this master has voted for it or has no other.
+    pub(super) fn possible_winner(&self) -> Option<NodeId> {
+        let (slots, mut replicas) = (self.owners.slots_of(MYSELF), self.nodes.replicas_of(MYSELF));
+        let only_replica = replicas.next().filter(|_| replicas.next().is_none()).map(|(_, node)| node);
+        self.rivals_of(MYSELF, self.nodes.me().config_epoch, &slots).last().or(only_replica).map(|node| node.id)
     }
 
     /// Starts or continues this master's reconfirmation, if a voter has an open vote against it.

@@ -25,7 +25,7 @@ impl Cluster {
             self.log(Level::Warning, format!("The failover in epoch {epoch} is cancelled: {reason}."));
             return self.end_election();
         }
-        self.use_votes_as_grants();
+        self.discard_grants();
         self.promotion = self.storage.request_sync();
         self.take_over(facts, epoch);
         self.require_new_lease(facts);

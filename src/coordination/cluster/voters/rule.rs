@@ -47,7 +47,9 @@ pub enum Rule {
     VoterHasIncarnation,
     NodesConfHasVotersEpoch,
     RoleChangeVoidsPongs,
+    WinnerRequestsLease,
     VoteStaysOpen,
+    VotesCountForOneEpoch,
     ReconfirmationExcludesRivals,
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Candidate {
     is_manual: bool,
     /// This replica has granted its master a lease since it opened the ballot.
     pub has_granted_lease: bool,
-    /// For each vote, the send time of the request that it answered. The winner's first write lease starts then.
+    /// For each vote, the send time of the request that it answered. A reconfirmed master's lease starts then.
     grants: BTreeMap<Peer, Millis>,
     /// When this replica was last found ineligible.
     blocked_at: Option<Millis>,
@@ -263,6 +263,10 @@ impl Cluster {
         let lease_from = Some(request_time);
         let vote = Answer { to: message.sender, epoch: message.current_epoch, body: Body::Vote, lease_from };
         self.send_when_durable(facts, sequence, vote);
+        // The winner will request a lease, which only a node that has recently answered a ping gets.
+        if Cluster::is_linked(&self.nodes[candidate]) && self.nodes[candidate].ping_sent.is_none() {
+            self.ping(facts, candidate);
+        }
     }
 
     fn vote(&mut self, facts: &Facts, candidate: Peer, epoch: u64, slots: &SlotSet, request_time: u64) {
@@ -270,7 +274,7 @@ impl Cluster {
         self.last_vote_epoch = epoch;
         let id = self.nodes[candidate].id;
         self.remember_vote(epoch, slots, Some((facts.now, id)));
-        // A vote also grants the candidate its first write lease.
+        // A vote also grants a write lease. Masters use it, and so do the replicas of Redstart 0.7.0.
         self.nodes[candidate].grant_given = Some(Grant { at: facts.now, request_time, slots: slots.clone() });
     }
 
@@ -417,7 +421,16 @@ impl Cluster {
         }
     }
 
-    /// Ends the election that this node has won, and starts its first write lease from the votes.
+    /// Ends the election that this replica has won. Its lease must come from voters that know its claim. If it were cut
+    /// off now, the old master would otherwise be reconfirmed and erase this node's writes.
+    pub(in crate::cluster) fn discard_grants(&mut self) {
+        self.use_votes_as_grants();
+        if !self.rule_disabled(Rule::WinnerRequestsLease) {
+            self.nodes.iter_mut().for_each(|(_, node)| node.grant_received = None);
+        }
+    }
+
+    /// Ends the election that this node has won, and starts its write lease from the votes.
     pub(in crate::cluster) fn use_votes_as_grants(&mut self) {
         let is_current = self.current_ballot().is_some_and(|ballot| Some(ballot.opened_at) > self.voters.released_at);
         let grants = std::mem::take(&mut self.voters.candidate).grants;

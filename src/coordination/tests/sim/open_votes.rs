@@ -1,4 +1,4 @@
-//! Elections under the standard quorum whose outcome the old master does not learn.
+//! Elections whose outcome the old master does not learn.
 
 use std::panic::catch_unwind;
 
@@ -110,6 +110,88 @@ fn split_after_the_votes(seed: u64, rule: Option<Rule>) {
     assert!(is_master(&world, replica));
 }
 
+/// While the votes are on their way, the candidate alone hears of `elections` later epochs.
+fn overtake_cut_off_candidate(elections: usize, seed: u64, rule: Option<Rule>) {
+    let (mut world, replica, other) = (cluster(3, LONG, seed, rule), 3, 4);
+    world.hold_rules.extend((0..3).map(|voter| (voter, replica, VOTE)));
+    world.fail_over(replica, FailoverMode::Default).unwrap();
+    world.until("the masters vote", TIMEOUT, |w| w.held_count() >= 3);
+    world.cuts.extend([0, 1, 2, 5].into_iter().flat_map(|node| [(replica, node), (other, node)]));
+    for _ in 0..elections {
+        world.fail_over(other, FailoverMode::Force).unwrap();
+        world.run(200);
+    }
+    // A vote request goes to the masters only, so the epoch travels in a ping.
+    let epoch = |w: &World, node: usize| w.nodes[node].core.current_epoch();
+    world.until("the candidate hears the epoch", TIMEOUT_MS - 1_000, |w| epoch(w, replica) >= epoch(w, other));
+    world.run(200);
+    world.release_held(replica);
+    world.until("the replica wins", TIMEOUT, |w| is_master(w, replica));
+    check_that_the_master_stays(&mut world, replica, TIMEOUT_MS + RECOVERY_MS);
+}
+
+#[test]
+fn master_overrides_a_winner_that_has_heard_of_later_epochs() {
+    for elections in 1..=3 {
+        seeds(3).for_each(|seed| overtake_cut_off_candidate(elections, seed, None));
+    }
+}
+
+/// The first epoch gets one vote, and the second one needs that voter again.
+#[test]
+fn voter_repeats_its_vote_in_a_new_epoch() {
+    for seed in seeds(4) {
+        let (mut world, replica) = (cluster(3, LONG, seed, None), 3);
+        world.hold_rules.push((replica, 2, REQUEST));
+        world.kill(MASTER);
+        let epochs = |w: &World| w.nodes[replica].log.iter().filter(|it| it.contains("election for epoch")).count();
+        world.until("the replica tries a third epoch", 3 * LONG, |w| epochs(w) >= 3);
+        world.take_held();
+        world.hold_rules.clear();
+        world.until("the replica takes over", RECOVERY_MS, |w| w.writes(replica));
+    }
+}
+
+#[test]
+fn simultaneous_elections_succeed_on_slow_disks() {
+    for seed in seeds(10) {
+        let mut world = cluster(5, 5 * TIMEOUT, seed, None);
+        world.disk_ms = 2_000;
+        [0, 1].into_iter().for_each(|master| world.kill(master));
+        let limit = 2 * world.timeout() + 6 * world.disk_ms;
+        world.until("both replicas take over", limit, |w| w.writes(5) && w.writes(6));
+    }
+}
+
+#[test]
+fn cut_off_winner_does_not_blame_a_voter_set() {
+    let (mut world, replica) = (cluster(3, LONG, 1, None), 3);
+    elect_unheard(&mut world, replica, plan_failover(replica));
+    world.until("the winner is down", 2 * RECOVERY_MS, |w| !w.nodes[replica].core.state().is_ok);
+    assert!(world.nodes[replica].core.state().reason.to_string().starts_with("no majority of the masters"));
+}
+
+/// Returns two masters and their replicas, one of which is the third voter.
+fn cluster_with_voter_set(seed: u64, rule: Option<Rule>) -> World {
+    println!("REDSTART_SEED={seed} REDSTART_SEEDS=1 scripts/test-sim open_votes --nocapture");
+    let mut world = World::formed(2, 1, seed);
+    world.run(5 * TIMEOUT);
+    world.disable_rule(rule);
+    world
+}
+
+fn cut_off_winner_of_a_voter_set(seed: u64, rule: Option<Rule>) {
+    let (mut world, replica) = (cluster_with_voter_set(seed, rule), 2);
+    elect_unheard(&mut world, replica, plan_failover(replica));
+    assert_no_write(&mut world, replica, TIMEOUT);
+    check_that_the_master_stays(&mut world, replica, TIMEOUT_MS + RECOVERY_MS);
+}
+
+#[test]
+fn winner_of_a_voter_set_accepts_no_write_until_the_voters_know_it() {
+    seeds(6).for_each(|seed| cut_off_winner_of_a_voter_set(seed, None));
+}
+
 #[test]
 fn master_that_is_cut_off_in_its_pause_does_not_resume() {
     seeds(2).for_each(|seed| cut_off_master(seed, None));
@@ -136,6 +218,8 @@ fn each_rule_prevents_a_loss() {
     check(cut_off_master, Rule::RoleChangeVoidsPongs, "write the same slots");
     check(|seed, rule| cut_off_winner(3, seed, rule), Rule::RoleChangeVoidsPongs, "will be lost");
     check(|seed, rule| cut_off_winner(3, seed, rule), Rule::VoteStaysOpen, "has erased");
+    check(|seed, rule| overtake_cut_off_candidate(2, seed, rule), Rule::VotesCountForOneEpoch, "has erased");
+    check(cut_off_winner_of_a_voter_set, Rule::WinnerRequestsLease, "will be lost");
     check(split_after_the_votes, Rule::ReconfirmationExcludesRivals, "write the same slots");
 }
 
@@ -184,15 +268,16 @@ fn administrator_resumes_a_master_that_cannot_learn_the_outcome() {
     [2, 5].into_iter().for_each(|node| world.kill(node));
     elect_unheard(&mut world, replica, plan_failover(replica));
     assert_no_write(&mut world, MASTER, TIMEOUT_MS + 2 * RECOVERY_MS);
-    assert!(world.nodes[MASTER].core.state().reason.to_string().contains("the outcome is not known"));
+    let reason = world.nodes[MASTER].core.state().reason.to_string();
+    assert!(reason.contains(&world.id(replica).to_string()) && reason.contains("CLUSTER BUMPEPOCH"), "{reason}");
     world.apply(MASTER, |core, _| core.bump_epoch()).unwrap();
     world.until("the master resumes", RECOVERY_MS, |w| w.writes(MASTER));
 }
 
 #[test]
 fn winner_accepts_writes_one_round_trip_after_its_election() {
-    for seed in seeds(10) {
-        let (mut world, replica) = (cluster(3, TIMEOUT, seed, None), 3);
+    let clusters = |seed| [(cluster(3, TIMEOUT, seed, None), 3), (cluster_with_voter_set(seed, None), 2)];
+    for (mut world, replica) in seeds(10).flat_map(clusters) {
         world.fail_over(replica, FailoverMode::Default).unwrap();
         world.wait("the replica wins", TIMEOUT, 1, |w| is_master(w, replica));
         let round_trip = 2 * world.delay;
