@@ -199,8 +199,8 @@ impl Cluster {
         }
     }
 
-    /// Returns false if this replica must retry in a new epoch, and `None` while that is unknown. Each master votes once
-    /// per epoch, and another shard's election may have used this one. The masters also refuse an overtaken epoch.
+    /// Returns false if this replica must retry in a new epoch, and `None` while that is unknown. Each master votes
+    /// once per epoch, and another shard's election may have used this one. The masters also refuse an overtaken epoch.
     fn is_ballot_open(&mut self, facts: &Facts) -> Option<bool> {
         let Some((ballot, requested_at)) = self.election.ballot.as_ref().zip(self.election.requested_at) else {
             return Some(false);

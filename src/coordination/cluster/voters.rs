@@ -66,6 +66,7 @@ pub(crate) struct Voters {
     outdated_since: Option<Millis>,
     /// The safety rule that a test has disabled.
     disabled_rule: Option<Rule>,
+    second_disabled_rule: Option<Rule>,
 }
 
 /// A failover vote, with its epoch and the slots that the candidate asked for.

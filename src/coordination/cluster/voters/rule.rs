@@ -59,7 +59,12 @@ impl Cluster {
         self.voters.disabled_rule = expect_supported(rule);
     }
 
+    /// Disables a further rule, which would otherwise hide the absence of the first one. For tests only.
+    pub fn disable_second_rule(&mut self, rule: Rule) {
+        self.voters.second_disabled_rule = expect_supported(Some(rule));
+    }
+
     pub(in crate::cluster) fn rule_disabled(&self, rule: Rule) -> bool {
-        HAS_FAIL_POINTS && self.voters.disabled_rule == Some(rule)
+        HAS_FAIL_POINTS && [self.voters.disabled_rule, self.voters.second_disabled_rule].contains(&Some(rule))
     }
 }
