@@ -52,6 +52,9 @@ pub(super) struct Candidate {
     is_manual: bool,
     /// This replica has granted its master a lease since it opened the ballot.
     pub has_granted_lease: bool,
+    /// The epoch of this node's latest vote, if all its votes from the ballot's epoch on were in higher epochs and on
+    /// other slots. A promise or any other vote makes `last_vote_epoch` exceed it.
+    unrelated_vote_epoch: Option<u64>,
     /// For each vote, the send time of the request that it answered. A reconfirmed master's lease starts then.
     grants: BTreeMap<Peer, Millis>,
     /// When this replica was last found ineligible.
@@ -218,6 +221,7 @@ impl Cluster {
         candidate.relies_on_lease = is_leased;
         candidate.is_manual = is_manual;
         candidate.has_granted_lease = false;
+        candidate.unrelated_vote_epoch = None;
         candidate.grants.clear();
         self.log(Level::Notice, format!("Starting a failover election for epoch {epoch}."));
     }
@@ -270,12 +274,26 @@ impl Cluster {
     }
 
     fn vote(&mut self, facts: &Facts, candidate: Peer, epoch: u64, slots: &SlotSet, request_time: u64) {
-        debug_assert!(epoch > self.last_vote_epoch || self.rule_disabled(Rule::OneVoteInAnEpoch));
-        self.last_vote_epoch = epoch;
+        let is_own = candidate == MYSELF && self.has_own_vote_left();
+        debug_assert!(epoch > self.last_vote_epoch || is_own || self.rule_disabled(Rule::OneVoteInAnEpoch));
+        let is_unrelated = self.has_own_vote_left()
+            && self.current_ballot().is_some_and(|ballot| epoch > ballot.epoch)
+            && !self.owners.slots_of(self.shard_master()).intersects(slots);
+        self.voters.candidate.unrelated_vote_epoch = is_unrelated.then_some(epoch);
+        self.last_vote_epoch = self.last_vote_epoch.max(epoch);
         let id = self.nodes[candidate].id;
         self.remember_vote(epoch, slots, Some((facts.now, id)));
         // A vote also grants a write lease. Masters use it, and so do the replicas of Redstart 0.7.0.
         self.nodes[candidate].grant_given = Some(Grant { at: facts.now, request_time, slots: slots.clone() });
+    }
+
+    /// Returns true if this candidate has not used up its vote in the epoch of its ballot. A later election of another
+    /// shard does not use it up, or two candidates that need each other's votes could fail forever on slow disks.
+    fn has_own_vote_left(&self) -> bool {
+        let Some(ballot) = self.current_ballot() else { return false };
+        ballot.epoch > self.last_vote_epoch
+            || self.voters.candidate.unrelated_vote_epoch == Some(self.last_vote_epoch)
+                && ballot.epoch > self.last_vote_epoch_for(&self.owners.slots_of(self.shard_master()))
     }
 
     fn has_own_version(&self, header: LeaseHeader) -> bool {
@@ -401,7 +419,7 @@ impl Cluster {
             // lease grant, which the master may have counted as consent to a higher config epoch.
             let refusal = match self.voters.candidate.has_granted_lease {
                 true => self.epoch_refusal(epoch),
-                false => self.second_vote_refusal(epoch),
+                false => self.second_vote_refusal(epoch).filter(|_| !self.has_own_vote_left()),
             };
             let refusal = refusal.or_else(|| {
                 self.must_wait(facts, own, &slots, relies_on_lease || self.manual_failover.can_start_election())

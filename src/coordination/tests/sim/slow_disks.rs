@@ -10,7 +10,7 @@ use redstart_coordination::cluster::voters::Rule;
 
 use crate::rule_mutations::panic_message;
 use crate::scenarios::seeds;
-use crate::world::World;
+use crate::world::{TIMEOUT, World};
 
 const NODE_TIMEOUT: i64 = 5_000;
 const MAX_SYNC_MS: i64 = 6_000;
@@ -373,5 +373,28 @@ fn disabling_each_storage_rule_causes_a_violation() {
         assert_eq!(run(None), None);
         let violation = run(Some(rule));
         assert!(violation.as_ref().is_some_and(|text| text.contains(expected)), "without {rule:?}: {violation:?}");
+    }
+}
+
+/// The tie-breaker needs its own vote, and votes for the other shard's candidate while a second vote awaits a disk.
+#[test]
+fn vote_for_another_shard_does_not_void_the_election_of_the_tie_breaker() {
+    for seed in seeds(6) {
+        let mut world = World::formed(2, 1, seed);
+        world.run(5 * TIMEOUT);
+        let candidate =
+            [2, 3].into_iter().find(|node| world.nodes[0].core.voter_config().has(world.id(*node))).unwrap();
+        let (master, voter, other) = (candidate - 2, 3 - candidate, 5 - candidate);
+        (world.disk_ms, world.fast_disks) = (3 * TIMEOUT, vec![candidate, other]);
+        world.kill(master);
+        let last_vote = |w: &World, node: usize| w.nodes[node].core.last_vote_epoch();
+        let before = last_vote(&world, voter);
+        world.until("the other master votes", 5 * TIMEOUT, |w| last_vote(w, voter) > before);
+        let epoch = last_vote(&world, voter);
+        world.until("the epoch spreads", TIMEOUT, |w| w.nodes[other].core.current_epoch() >= epoch);
+        world.fail_over(other, FailoverMode::Force).unwrap();
+        world.until("the candidate votes", TIMEOUT, |w| last_vote(w, candidate) > epoch);
+        world.until("the candidate wins", 10 * TIMEOUT, |w| w.nodes[candidate].core.nodes().me().owns_slots());
+        assert_eq!(world.nodes[candidate].core.nodes().me().config_epoch, epoch, "seed {seed}");
     }
 }
