@@ -19,7 +19,7 @@ use super::core::{Facts, Level, Purpose, Sentinel};
 use super::fail_point::FailPoint;
 use super::failover::{Failover, Protocol, State};
 use super::info::Info;
-use super::instance::{InstanceId, Key, Master, Replica, Role, Server};
+use super::instance::{InstanceId, Key, Master, Role, Server};
 use super::instance_link::PendingRequest;
 use super::recency::compare;
 use crate::recency::Recency;
@@ -30,7 +30,7 @@ const PAUSE_MAX_MS: i64 = 5_000;
 const TAKEOVER_MS: i64 = 500;
 /// With `min-replicas-to-ack`, an election replaces a handover that outlasts the master's pause by this time.
 const OVERDUE_MS: i64 = 1_000;
-/// For this long after a master has restarted without its data, the replicas' data counts as newer than its new writes.
+/// For this long after a master has lost keys in a restart, the replicas' data counts as newer than its new writes.
 const RESCUE_MS: i64 = 60_000;
 
 #[derive(Clone, Debug)]
@@ -140,13 +140,13 @@ impl Sentinel {
             || server.info.is_loading && server.info_at >= start
     }
 
-    /// Returns true if the master has failed. That includes a recent restart without its data, until a replica has copied
-    /// that state: a handover would wait for just that copy.
+    /// Returns true if the master has failed. That includes a restart that has lost data, because a handover would wait
+    /// until a replica has copied that state.
     pub(super) fn has_master_failed(&self, master: &Master, failover: &Failover) -> bool {
-        let is_recent = |at: Millis| failover.started.since(at) < RESCUE_MS;
-        let has_copied = |replica: &Replica| replica.server.info.replid == master.server.info.replid;
-        self.has_failed(&master.server, failover)
-            || master.server.emptied_at.is_some_and(is_recent) && !master.replicas.values().any(has_copied)
+        let server = &master.server;
+        self.has_failed(server, failover)
+            || server.info.is_behind_replica && server.info_at >= Some(failover.started)
+            || master.lost_keys_at.is_some_and(|at| failover.started.since(at) < RESCUE_MS)
     }
 
     /// Returns true if a replica can replace a running master without a loss.

@@ -41,6 +41,8 @@ pub struct Info {
     /// replication id since.
     pub had_keys: bool,
     pub is_loading: bool,
+    /// True while a master that has crashed serves nothing, because a replica has newer data.
+    pub is_behind_replica: bool,
     /// True while a shutdown waits for the replicas.
     pub is_stopping: bool,
     /// True if the replica has skipped a command from its master because it could not execute it.
@@ -81,6 +83,7 @@ impl Default for Info {
             keys: 0,
             had_keys: false,
             is_loading: false,
+            is_behind_replica: false,
             is_stopping: false,
             has_skipped: false,
             uses_lease: false,
@@ -117,6 +120,7 @@ impl Info {
                 b"slave_priority" => info.priority = number(),
                 b"slave_repl_offset" => info.offset = number().max(0) as u64,
                 b"master_repl_offset" => info.stream_offset = number().max(0) as u64,
+                b"master_behind_replica" => info.is_behind_replica = value == b"1",
                 b"shutdown_in_milliseconds" => info.is_stopping = true,
                 b"replica_announced" => info.is_announced = number() != 0,
                 b"master_replid" => info.replid = string(),

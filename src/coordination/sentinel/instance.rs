@@ -74,8 +74,6 @@ pub struct Server {
     /// The role that the server reports, or the expected role until its first INFO reply.
     pub(super) role: Role,
     pub(super) role_since: Millis,
-    /// When the server restarted with less than half of its keys, if its last restart was of that kind.
-    pub(super) emptied_at: Option<Millis>,
     /// When the server began to replicate from its current master.
     pub(super) followed_since: Millis,
 }
@@ -97,7 +95,6 @@ impl Server {
             advice: None,
             role,
             role_since: now,
-            emptied_at: None,
             followed_since: now,
         }
     }
@@ -161,6 +158,8 @@ pub struct Master {
     pub(super) odown_since: Option<Millis>,
     /// When a restart of the master was detected. Cleared when the master replies PONG.
     pub(super) rebooted_at: Option<Millis>,
+    /// When the master restarted without a tenth or more of its keys. Cleared when a replica has synced from it.
+    pub(super) lost_keys_at: Option<Millis>,
     /// Since when the master has needed an election among the servers (`min-replicas-to-ack`).
     pub(super) needs_election_since: Option<Millis>,
     /// Since when the master has lacked replicas that could acknowledge writes without it (`min-replicas-to-ack`).

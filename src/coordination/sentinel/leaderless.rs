@@ -48,9 +48,12 @@ impl Sentinel {
             return false;
         };
         let is_master = |replica: &Replica| replica.server.role == Role::Master && replica.server.down_since.is_none();
+        // A replica that has not reported may have the only copy of the data.
+        let have_all_reported = master.replicas.values().all(|replica| replica.server.info_at.is_some());
         facts.now.since(server.followed_since) > self.times.publish_period * 4
             && !master.replicas.values().any(is_master)
-            && (self.follows_itself(server) || self.replicates_from_replica(master, server, host, *port))
+            && (self.follows_itself(server) && have_all_reported
+                || self.replicates_from_replica(master, server, host, *port))
     }
 
     /// Returns true if the monitored master and all its replicas report the replica role, and a replica may have newer

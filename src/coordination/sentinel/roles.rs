@@ -31,9 +31,8 @@ impl Sentinel {
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
         let old = &server.info;
         info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
-        if is_restarted {
-            server.emptied_at = (!info.is_loading && info.keys < old.keys.div_ceil(2)).then_some(facts.now);
-        }
+        // Expiry and deletions since the last INFO explain a small difference.
+        let has_lost_keys = is_restarted && !info.is_loading && info.keys < old.keys - old.keys / 10;
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }
@@ -50,6 +49,7 @@ impl Sentinel {
         (server.info, server.raw_info, server.info_at) = (info, text.to_vec(), Some(facts.now));
         server.is_info_current = true;
         self.learn_group_id(instance.master());
+        self.track_lost_keys(facts, instance, has_lost_keys);
         if is_restarted {
             self.emit(Level::Notice, "+reboot", instance, "");
         }
@@ -87,6 +87,15 @@ impl Sentinel {
             Some(Role::Master) => self.on_replica_reports_master(facts, key, replica),
             Some(Role::Replica) => self.on_replica_reports_replica(facts, key, replica),
             None => {}
+        }
+    }
+
+    fn track_lost_keys(&mut self, facts: &Facts, instance: InstanceId, has_lost_keys: bool) {
+        let master = self.masters.get_mut(&instance.master()).expect("master exists");
+        if master.replicas.values().any(|replica| replica.server.info.replid == master.server.info.replid) {
+            master.lost_keys_at = None;
+        } else if has_lost_keys && matches!(instance, InstanceId::Master(_)) {
+            master.lost_keys_at = Some(facts.now);
         }
     }
 

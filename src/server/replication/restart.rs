@@ -46,7 +46,7 @@ impl Server {
             age_ms,
             has_data: self.ks.total_keys() > 0 || !self.functions.libraries().is_empty(),
             is_watched: self.config.is_eligible_replica() && self.pubsub.subscribers(Kind::Channel, HELLO_CHANNEL) > 0,
-            has_diverged: replica.link.skipped_at.is_some() || self.persistence.aof.differs_from_stream,
+            has_diverged: self.replication.ids.has_diverged_from(id),
         })
     }
 

@@ -1,10 +1,13 @@
 //! A master that restarts with older data than its replica: when sentinels replace it, and when it stays in charge.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
 use nix::sys::signal::Signal;
 
 use crate::fixtures::nodes::{Node, copy_of};
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Client, Reply, TEST_TIMEOUT, TempDir, binary, free_port, status, wait_until};
+use crate::harness::{Client, Reply, TEST_TIMEOUT, TempDir, binary, encode_request, free_port, status, wait_until};
 use crate::sentinel::basics::{info_has_line, master_port, sentinel};
 
 const SNAPSHOTS: &str = "--cluster-enabled no --appendonly no --save 3600 1";
@@ -136,4 +139,56 @@ fn master_stays_in_charge_if_an_operator_has_chosen_its_data_or_the_replica_is_l
         assert!(!has_new_key(&master) && !has_new_key(&replica), "{case}");
         assert_ne!(replica.client().info("presync_copy_size"), "0", "{case}");
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn sentinel_failover_replaces_a_master_that_is_behind_at_once() {
+    let (mut master, replica) = pair("");
+    let lines =
+        format!("sentinel monitor main 127.0.0.1 {} 1\nsentinel down-after-milliseconds main 600000\n", master.port);
+    // With as many keys as before, only the master's own report shows that it has lost data.
+    ["SAVE", "SET new 2"].into_iter().for_each(|it| master.ok(it));
+    wait_for_sync(&master, &replica);
+    let sentinel = sentinel(&binary(), TempDir::new(), &lines, free_port());
+    wait_until("the sentinel to watch the replica", || {
+        replica.run("PUBSUB NUMSUB __sentinel__:hello").list()[1] == Reply::Int(1)
+    });
+    master.kill();
+    master.start();
+    wait_until_behind(&master);
+    wait_until("the command", || sentinel.client().call(&["SENTINEL", "FAILOVER", "main"]) == status("OK"));
+    wait_until("the failover", || master_port(&sentinel) == replica.port);
+}
+
+/// Redis before 7.0 replicates SCRIPT LOAD, which changes no key.
+#[test]
+fn replicated_script_does_not_mark_a_replica_as_diverged() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let mut replica = Node::new(binary()).with(SNAPSHOTS).with(&format!("--replicaof 127.0.0.1 {port}"));
+    replica.start();
+    let id = "a".repeat(40);
+    // Answers the handshake, and returns the connection with the replica's claim.
+    let accept = || {
+        let (mut stream, mut claim) = (listener.accept().unwrap().0, None);
+        for line in BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap) {
+            match line.as_str() {
+                "PING" => stream.write_all(b"+PONG\r\n").unwrap(),
+                "REPLCONF" => stream.write_all(b"+OK\r\n").unwrap(),
+                "PSYNC" => break,
+                _ if line.contains(&id) => claim = Some(line),
+                _ => {}
+            }
+        }
+        (stream, claim)
+    };
+    let (mut stream, _) = accept();
+    let script = encode_request(&["SCRIPT", "LOAD", "return 1"]);
+    write!(stream, "+FULLRESYNC {id} 0\r\n$18\r\n").unwrap();
+    stream.write_all(&[b"REDIS0009\xff\0\0\0\0\0\0\0\0", &script[..]].concat()).unwrap();
+    wait_until("the script", || replica.client().info("slave_repl_offset") == script.len().to_string());
+    drop(stream);
+    let claim = accept().1.expect("the replica describes its data");
+    assert!(claim.ends_with(",0"), "{claim}");
 }

@@ -121,6 +121,52 @@ fn other_sentinels_restore_a_master_whose_sentinel_stops_after_the_demotion() {
 }
 
 #[test]
+fn master_that_starts_empty_as_its_own_replica_waits_for_its_replica() {
+    let mut world = World::formed(2, 3, 1);
+    let kept = world.servers[1].writes.clone();
+    (0..5).for_each(|machine| world.kill(machine));
+    (world.servers[0].is_persistent, world.servers[0].disk) = (false, Some(0));
+    [0, 2, 3, 4].into_iter().for_each(|machine| world.start(machine));
+    world.run(15_000);
+    world.start(1);
+    world.until("a master", 30_000, World::is_converged);
+    assert!(world.servers[1].master.is_none() && world.servers[1].writes.starts_with(&kept));
+}
+
+#[test]
+fn restart_without_data_excuses_no_loss_once_a_replica_has_synced() {
+    let mut world = group(0, "5000");
+    (world.servers[0].is_persistent, world.servers[0].supports_failover) = (false, false);
+    world.kill(0);
+    world.start(0);
+    let since = world.now + 1;
+    world.run(3_000);
+    (1..SERVERS).for_each(|replica| world.servers[replica].is_lagging = true);
+    world.run(100);
+    failover(&mut world, 0);
+    world.run(7_000);
+    assert_eq!(world.advertised_master(0), Some(0));
+    assert_no_lost_writes(&world, since);
+}
+
+#[test]
+fn manual_failover_saves_the_data_of_a_master_that_has_restarted_twice_from_an_old_snapshot() {
+    let mut world = group(0, LONG);
+    world.run(10_000);
+    let kept = world.servers[1].writes.clone();
+    world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+    for _ in 0..2 {
+        world.kill(0);
+        world.servers[0].writes.truncate(kept.len() / 2);
+        world.start(0);
+        world.run(1_000);
+    }
+    failover(&mut world, 0);
+    world.until("a new master", 1_000, |world| world.advertised_master(0) != Some(0));
+    assert!(world.servers[world.advertised_master(0).unwrap()].writes.starts_with(&kept));
+}
+
+#[test]
 fn repeated_reset_follows_a_switch_by_hand() {
     let reset = |world: &mut World| {
         (0..3).for_each(|sentinel| _ = world.apply(sentinel, |core, facts| core.reset(facts, NAME.as_bytes())));
