@@ -19,7 +19,7 @@ use super::core::{Facts, Level, Purpose, Sentinel};
 use super::fail_point::FailPoint;
 use super::failover::{Failover, Protocol, State};
 use super::info::Info;
-use super::instance::{InstanceId, Key, Master, Role, Server};
+use super::instance::{InstanceId, Key, Master, Restart, Role, Server};
 use super::instance_link::PendingRequest;
 use super::recency::compare;
 use crate::recency::Recency;
@@ -144,9 +144,17 @@ impl Sentinel {
     /// until a replica has copied that state.
     pub(super) fn has_master_failed(&self, master: &Master, failover: &Failover) -> bool {
         let server = &master.server;
+        let has_lost_keys = |restart: Restart| {
+            // An earlier report may lack the master's last deletions, and expiry explains a small difference.
+            let has_more = |it: &Server| {
+                it.info_at > Some(restart.at)
+                    && restart.keys.is_some_and(|keys| keys < it.info.keys - it.info.keys / 10)
+            };
+            failover.started.since(restart.at) < RESCUE_MS && master.replicas.values().any(|it| has_more(&it.server))
+        };
         self.has_failed(server, failover)
             || server.info.is_behind_replica && server.info_at >= Some(failover.started)
-            || master.lost_keys_at.is_some_and(|at| failover.started.since(at) < RESCUE_MS)
+            || master.restart.is_some_and(has_lost_keys)
     }
 
     /// Returns true if a replica can replace a running master without a loss.

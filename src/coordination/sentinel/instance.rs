@@ -147,6 +147,13 @@ pub struct FailoverBackoff {
     pub is_logged: bool,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Restart {
+    pub at: Millis,
+    /// The number of keys in the master's first INFO after it has loaded its data.
+    pub keys: Option<u64>,
+}
+
 #[derive(Debug)]
 pub struct Master {
     pub(super) name: String,
@@ -158,8 +165,8 @@ pub struct Master {
     pub(super) odown_since: Option<Millis>,
     /// When a restart of the master was detected. Cleared when the master replies PONG.
     pub(super) rebooted_at: Option<Millis>,
-    /// When the master restarted without a tenth or more of its keys. Cleared when a replica has synced from it.
-    pub(super) lost_keys_at: Option<Millis>,
+    /// The master's last restart, until a replica has synced from it.
+    pub(super) restart: Option<Restart>,
     /// Since when the master has needed an election among the servers (`min-replicas-to-ack`).
     pub(super) needs_election_since: Option<Millis>,
     /// Since when the master has lacked replicas that could acknowledge writes without it (`min-replicas-to-ack`).

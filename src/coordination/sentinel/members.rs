@@ -50,7 +50,7 @@ impl Sentinel {
             vote: Vote::default(),
             odown_since: None,
             rebooted_at: None,
-            lost_keys_at: None,
+            restart: None,
             needs_election_since: None,
             cut_off_since: None,
             group_id: None,
@@ -142,7 +142,7 @@ impl Sentinel {
         master.server = Server::new(master.server.address.clone(), instance_link, Role::Master, facts.now);
         master.vote.leader = None;
         (master.odown_since, master.rebooted_at, master.needs_election_since) = (None, None, None);
-        (master.cut_off_since, master.generation, master.lost_keys_at) = (None, None, None);
+        (master.cut_off_since, master.generation, master.restart) = (None, None, None);
         (master.failover, master.backoff, master.failures) = (None, None, 0);
         (master.reconfirmation, master.epoch_conflict) = (None, None);
         master.grants.reset();

@@ -11,7 +11,7 @@ use redstart_base::millis::Millis;
 use super::core::{Action, Address, Facts, Level, Sentinel};
 use super::fail_point::FailPoint;
 use super::info::{Info, is_replid_set};
-use super::instance::{InstanceId, Key, Master, Reconf, Replica, Role, Server};
+use super::instance::{InstanceId, Key, Master, Reconf, Replica, Restart, Role, Server};
 use super::instance_link::{Certainty, PendingRequest};
 
 /// The minimum interval between two attempts to reconfigure the same server.
@@ -31,8 +31,6 @@ impl Sentinel {
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
         let old = &server.info;
         info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
-        // Expiry and deletions since the last INFO explain a small difference.
-        let has_lost_keys = is_restarted && !info.is_loading && info.keys < old.keys - old.keys / 10;
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }
@@ -49,7 +47,7 @@ impl Sentinel {
         (server.info, server.raw_info, server.info_at) = (info, text.to_vec(), Some(facts.now));
         server.is_info_current = true;
         self.learn_group_id(instance.master());
-        self.track_lost_keys(facts, instance, has_lost_keys);
+        self.track_restart(facts, instance, is_restarted);
         if is_restarted {
             self.emit(Level::Notice, "+reboot", instance, "");
         }
@@ -90,12 +88,15 @@ impl Sentinel {
         }
     }
 
-    fn track_lost_keys(&mut self, facts: &Facts, instance: InstanceId, has_lost_keys: bool) {
+    fn track_restart(&mut self, facts: &Facts, instance: InstanceId, is_restarted: bool) {
         let master = self.masters.get_mut(&instance.master()).expect("master exists");
-        if master.replicas.values().any(|replica| replica.server.info.replid == master.server.info.replid) {
-            master.lost_keys_at = None;
-        } else if has_lost_keys && matches!(instance, InstanceId::Master(_)) {
-            master.lost_keys_at = Some(facts.now);
+        let info = &master.server.info;
+        if is_restarted && matches!(instance, InstanceId::Master(_)) {
+            master.restart = Some(Restart { at: facts.now, keys: None });
+        }
+        master.restart.take_if(|_| master.replicas.values().any(|replica| replica.server.info.replid == info.replid));
+        if let Some(restart) = master.restart.as_mut().filter(|_| !info.is_loading) {
+            restart.keys.get_or_insert(info.keys);
         }
     }
 

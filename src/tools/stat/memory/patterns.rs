@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The chance that a longer word is no ID is small.
 const WORD_LEN_MAX: usize = 40;
-/// A word of this length with an inner digit is an ID, such as a ULID or a session token.
+/// An ASCII word of this length with this many runs of digits is an ID, such as a ULID or a session token.
 const TOKEN_LEN_MIN: usize = 16;
+const TOKEN_NUMBERS_MIN: usize = 3;
 const WORDS_MAX: usize = 12;
 const UUID_LEN: usize = 36;
 /// If more rare words than this occur in one place, they are IDs.
@@ -55,13 +56,14 @@ fn is_opaque(word: &[u8]) -> bool {
     word.len() > WORD_LEN_MAX || !is_plain && !str::from_utf8(word).is_ok_and(|text| !text.contains(char::is_control))
 }
 
-/// If `word` looks like an ID or ends with one, returns the length of the text before the ID. A short word with inner
+/// If `word` looks like an ID or ends with one, returns the length of the text before the ID. A word with a few inner
 /// digits can be a name such as `web3wallet` or a token, so only [`Patterns::learn`] can tell.
 fn id_start(word: &[u8]) -> Option<usize> {
     let (len, suffix) = (word.len(), word.iter().rev().take_while(|byte| byte.is_ascii_digit()).count());
     let is_hex =
         word.iter().all(u8::is_ascii_hexdigit) && (len >= 8 || len >= 6 && word.iter().any(u8::is_ascii_digit));
-    let is_token = len >= TOKEN_LEN_MIN && word[..len - suffix].iter().any(u8::is_ascii_digit);
+    let numbers = word.split(|byte| !byte.is_ascii_digit()).filter(|digits| !digits.is_empty());
+    let is_token = len >= TOKEN_LEN_MIN && word.is_ascii() && numbers.count() >= TOKEN_NUMBERS_MIN;
     if is_hex || is_token || is_opaque(word) {
         return Some(0);
     }
@@ -226,6 +228,8 @@ mod tests {
             ("user_17_feed", "user_*_feed"),
             ("shop2-session-17", "shop*-session-*"),
             ("b2border:17", "b2border:*"),
+            ("oauth2AccessToken:17", "oauth2AccessToken:*"),
+            ("双11活动库存:17", "双11活动库存:*"),
             ("web3wallet:17", "web3wallet:*"),
             ("app:01ARZ3NDEKTSV4RRFFQ69G5FAV:session:17", "app:*:session:*"),
             ("{user1000}.following", "{user*}.following"),

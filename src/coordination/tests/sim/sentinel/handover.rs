@@ -166,6 +166,54 @@ fn manual_failover_saves_the_data_of_a_master_that_has_restarted_twice_from_an_o
     assert!(world.servers[world.advertised_master(0).unwrap()].writes.starts_with(&kept));
 }
 
+/// Restarts the master with half of its keys and a load of two seconds, while the replicas cannot reach it.
+fn restart_with_half_of_the_keys(world: &mut World) {
+    world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+    world.kill(0);
+    let half = world.servers[0].writes.len() / 2;
+    world.servers[0].writes.truncate(half);
+    world.servers[0].loads_until = world.now + 2_000;
+    world.start(0);
+}
+
+#[test]
+fn manual_failover_saves_the_data_of_a_master_that_has_loaded_an_old_snapshot_slowly() {
+    let mut world = group(0, LONG);
+    world.run(60_000);
+    let kept = world.servers[1].writes.clone();
+    restart_with_half_of_the_keys(&mut world);
+    world.run(2_500);
+    failover(&mut world, 0);
+    world.until("a new master", 1_000, |world| world.advertised_master(0) != Some(0));
+    assert!(world.servers[world.advertised_master(0).unwrap()].writes.starts_with(&kept));
+}
+
+#[test]
+fn deletions_before_a_restart_excuse_no_loss() {
+    let mut world = group(0, LONG);
+    world.run(60_000);
+    restart_with_half_of_the_keys(&mut world);
+    let (remaining, since) = (world.servers[0].writes.clone(), world.now + 1);
+    (1..SERVERS).for_each(|replica| world.servers[replica].writes.clone_from(&remaining));
+    world.run(2_500);
+    failover(&mut world, 0);
+    world.run(11_000);
+    assert_eq!(world.advertised_master(0), Some(0));
+    assert_no_lost_writes(&world, since);
+}
+
+#[test]
+fn master_that_replicates_itself_is_restored_although_the_former_master_is_dead() {
+    let mut world = World::formed(2, 3, 1);
+    world.kill(0);
+    world.until("a new master", 10_000, World::is_converged);
+    world.run(3_000);
+    world.kill(1);
+    world.servers[1].disk = Some(1);
+    world.start(1);
+    world.until("the master role", 11_000, World::is_converged);
+}
+
 #[test]
 fn repeated_reset_follows_a_switch_by_hand() {
     let reset = |world: &mut World| {
