@@ -142,15 +142,13 @@ impl Sentinel {
 
     /// Returns true if the master has failed. That includes a restart that has lost data, because a handover would wait
     /// until a replica has copied that state.
-    pub(super) fn has_master_failed(&self, master: &Master, failover: &Failover) -> bool {
+    pub(super) fn has_master_failed(&self, facts: &Facts, master: &Master, failover: &Failover) -> bool {
         let server = &master.server;
         let has_lost_keys = |restart: Restart| {
+            let best = self.select_replica(facts, master).map(|key| &master.replicas[&key].server);
             // An earlier report may lack the master's last deletions, and expiry explains a small difference.
-            let has_more = |it: &Server| {
-                it.info_at > Some(restart.at)
-                    && restart.keys.is_some_and(|keys| keys < it.info.keys - it.info.keys / 10)
-            };
-            failover.started.since(restart.at) < RESCUE_MS && master.replicas.values().any(|it| has_more(&it.server))
+            let kept = best.filter(|it| it.info_at > Some(restart.at)).map(|it| it.info.keys - it.info.keys / 10);
+            failover.started.since(restart.at) < RESCUE_MS && restart.keys.is_some_and(|keys| Some(keys) < kept)
         };
         self.has_failed(server, failover)
             || server.info.is_behind_replica && server.info_at >= Some(failover.started)
@@ -291,7 +289,7 @@ impl Sentinel {
     /// Ends a handover that the master's INFO cannot advance.
     pub(super) fn check_handover(&mut self, facts: &Facts, key: Key, failover: &Failover) {
         let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
-        let has_failed = self.has_master_failed(master, failover)
+        let has_failed = self.has_master_failed(facts, master, failover)
             || waited > OVERDUE_MS && self.fails_at(FailPoint::PromotesBesideSilentMaster);
         if master.is_ack_group() {
             let is_stuck =

@@ -149,8 +149,9 @@ pub struct FailoverBackoff {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Restart {
+    /// The time of the master's first INFO after it has loaded its data, or of its latest one until then.
     pub at: Millis,
-    /// The number of keys in the master's first INFO after it has loaded its data.
+    /// The number of keys in that INFO, once the load has ended.
     pub keys: Option<u64>,
 }
 

@@ -48,9 +48,11 @@ impl Sentinel {
             return false;
         };
         let is_master = |replica: &Replica| replica.server.role == Role::Master && replica.server.down_since.is_none();
+        // A replica that has not reported may have newer data, unless it is the master that this one has replaced.
+        let are_known = master.replicas.values().all(|it| it.server.info_at.is_some() || it.is_stale_master);
         facts.now.since(server.followed_since) > self.times.publish_period * 4
             && !master.replicas.values().any(is_master)
-            && (self.follows_itself(server) || self.replicates_from_replica(master, server, host, *port))
+            && (self.follows_itself(server) && are_known || self.replicates_from_replica(master, server, host, *port))
     }
 
     /// Returns true if the monitored master and all its replicas report the replica role, and a replica may have newer
@@ -72,10 +74,8 @@ impl Sentinel {
     pub(super) fn restore_master_role(&mut self, facts: &Facts, key: Key) {
         let master = &self.masters[&key];
         let is_better = |replica: &Replica| seems_newer(&replica.server.info, &master.server.info);
-        // A master without keys may have lost them, unless a sentinel has demoted it for a handover. A replica that has
-        // not reported may then have the only copy.
-        let have_all_reported = master.replicas.values().all(|replica| replica.server.info_at.is_some());
-        let has_its_data = master.server.info.keys > 0 || self.follows_itself(&master.server) && have_all_reported;
+        // A master without keys may have lost them, unless a sentinel has demoted it for a handover.
+        let has_its_data = master.server.info.keys > 0 || self.follows_itself(&master.server);
         let has_newest_data = has_its_data && !master.replicas.values().any(is_better);
         // Wait after voting for a failover: the master may have the newest data only because it has just synchronized
         // with the replica that another sentinel is promoting.

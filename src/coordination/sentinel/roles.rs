@@ -91,13 +91,11 @@ impl Sentinel {
     fn track_restart(&mut self, facts: &Facts, instance: InstanceId, is_restarted: bool) {
         let master = self.masters.get_mut(&instance.master()).expect("master exists");
         let info = &master.server.info;
-        if is_restarted && matches!(instance, InstanceId::Master(_)) {
-            master.restart = Some(Restart { at: facts.now, keys: None });
+        let was_loading = master.restart.is_some_and(|restart| restart.keys.is_none());
+        if (is_restarted || was_loading) && matches!(instance, InstanceId::Master(_)) {
+            master.restart = Some(Restart { at: facts.now, keys: (!info.is_loading).then_some(info.keys) });
         }
         master.restart.take_if(|_| master.replicas.values().any(|replica| replica.server.info.replid == info.replid));
-        if let Some(restart) = master.restart.as_mut().filter(|_| !info.is_loading) {
-            restart.keys.get_or_insert(info.keys);
-        }
     }
 
     fn learn_replicas(&mut self, facts: &Facts, key: Key, replicas: Vec<(String, u16)>) {

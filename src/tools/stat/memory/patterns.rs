@@ -10,9 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The chance that a longer word is no ID is small.
 const WORD_LEN_MAX: usize = 40;
-/// An ASCII word of this length with this many runs of digits is an ID, such as a ULID or a session token.
 const TOKEN_LEN_MIN: usize = 16;
-const TOKEN_NUMBERS_MIN: usize = 3;
 const WORDS_MAX: usize = 12;
 const UUID_LEN: usize = 36;
 /// If more rare words than this occur in one place, they are IDs.
@@ -56,15 +54,22 @@ fn is_opaque(word: &[u8]) -> bool {
     word.len() > WORD_LEN_MAX || !is_plain && !str::from_utf8(word).is_ok_and(|text| !text.contains(char::is_control))
 }
 
+/// Returns true for a long random word, such as a ULID or a session token. Unlike `oauth2AccessToken`, it has several
+/// numbers, or keeps changing between digits, upper case and lower case.
+fn is_token(word: &[u8]) -> bool {
+    let numbers = word.split(|byte| !byte.is_ascii_digit()).filter(|digits| !digits.is_empty()).count();
+    let class = |byte: &u8| (byte.is_ascii_digit(), byte.is_ascii_uppercase());
+    let changes = word.array_windows().filter(|[left, right]| class(left) != class(right)).count();
+    word.len() >= TOKEN_LEN_MIN && word.is_ascii() && (numbers >= 3 || numbers > 0 && 5 * changes >= 2 * word.len())
+}
+
 /// If `word` looks like an ID or ends with one, returns the length of the text before the ID. A word with a few inner
 /// digits can be a name such as `web3wallet` or a token, so only [`Patterns::learn`] can tell.
 fn id_start(word: &[u8]) -> Option<usize> {
     let (len, suffix) = (word.len(), word.iter().rev().take_while(|byte| byte.is_ascii_digit()).count());
     let is_hex =
         word.iter().all(u8::is_ascii_hexdigit) && (len >= 8 || len >= 6 && word.iter().any(u8::is_ascii_digit));
-    let numbers = word.split(|byte| !byte.is_ascii_digit()).filter(|digits| !digits.is_empty());
-    let is_token = len >= TOKEN_LEN_MIN && word.is_ascii() && numbers.count() >= TOKEN_NUMBERS_MIN;
-    if is_hex || is_token || is_opaque(word) {
+    if is_hex || is_token(word) || is_opaque(word) {
         return Some(0);
     }
     // A single letter with a single digit is usually a version, such as `v2`.
@@ -230,6 +235,8 @@ mod tests {
             ("b2border:17", "b2border:*"),
             ("oauth2AccessToken:17", "oauth2AccessToken:*"),
             ("双11活动库存:17", "双11活动库存:*"),
+            ("s3PresignedUrlCache:17", "s3PresignedUrlCache:*"),
+            ("user_xKq7mZpTbWnRcYhLdVsa_cart", "user_*_cart"),
             ("web3wallet:17", "web3wallet:*"),
             ("app:01ARZ3NDEKTSV4RRFFQ69G5FAV:session:17", "app:*:session:*"),
             ("{user1000}.following", "{user*}.following"),

@@ -121,16 +121,19 @@ fn other_sentinels_restore_a_master_whose_sentinel_stops_after_the_demotion() {
 }
 
 #[test]
-fn master_that_starts_empty_as_its_own_replica_waits_for_its_replica() {
-    let mut world = World::formed(2, 3, 1);
-    let kept = world.servers[1].writes.clone();
-    (0..5).for_each(|machine| world.kill(machine));
-    (world.servers[0].is_persistent, world.servers[0].disk) = (false, Some(0));
-    [0, 2, 3, 4].into_iter().for_each(|machine| world.start(machine));
-    world.run(15_000);
-    world.start(1);
-    world.until("a master", 30_000, World::is_converged);
-    assert!(world.servers[1].master.is_none() && world.servers[1].writes.starts_with(&kept));
+fn master_that_starts_with_less_data_as_its_own_replica_waits_for_its_replica() {
+    for remaining in [0, 10] {
+        let mut world = World::formed(2, 3, 1);
+        let kept = world.servers[1].writes.clone();
+        (0..5).for_each(|machine| world.kill(machine));
+        world.servers[0].writes.truncate(remaining);
+        world.servers[0].disk = Some(0);
+        [0, 2, 3, 4].into_iter().for_each(|machine| world.start(machine));
+        world.run(15_000);
+        world.start(1);
+        world.until("a master", 30_000, World::is_converged);
+        assert!(world.servers[1].master.is_none() && world.servers[1].writes.starts_with(&kept));
+    }
 }
 
 #[test]
@@ -166,13 +169,13 @@ fn manual_failover_saves_the_data_of_a_master_that_has_restarted_twice_from_an_o
     assert!(world.servers[world.advertised_master(0).unwrap()].writes.starts_with(&kept));
 }
 
-/// Restarts the master with half of its keys and a load of two seconds, while the replicas cannot reach it.
-fn restart_with_half_of_the_keys(world: &mut World) {
+/// Restarts the master with half of its keys and a load of `load_ms`, while the replicas cannot reach it.
+fn restart_with_half_of_the_keys(world: &mut World, load_ms: i64) {
     world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
     world.kill(0);
     let half = world.servers[0].writes.len() / 2;
     world.servers[0].writes.truncate(half);
-    world.servers[0].loads_until = world.now + 2_000;
+    world.servers[0].loads_until = world.now + load_ms;
     world.start(0);
 }
 
@@ -181,8 +184,8 @@ fn manual_failover_saves_the_data_of_a_master_that_has_loaded_an_old_snapshot_sl
     let mut world = group(0, LONG);
     world.run(60_000);
     let kept = world.servers[1].writes.clone();
-    restart_with_half_of_the_keys(&mut world);
-    world.run(2_500);
+    restart_with_half_of_the_keys(&mut world, 63_000);
+    world.run(63_500);
     failover(&mut world, 0);
     world.until("a new master", 1_000, |world| world.advertised_master(0) != Some(0));
     assert!(world.servers[world.advertised_master(0).unwrap()].writes.starts_with(&kept));
@@ -192,9 +195,11 @@ fn manual_failover_saves_the_data_of_a_master_that_has_loaded_an_old_snapshot_sl
 fn deletions_before_a_restart_excuse_no_loss() {
     let mut world = group(0, LONG);
     world.run(60_000);
-    restart_with_half_of_the_keys(&mut world);
+    restart_with_half_of_the_keys(&mut world, 2_000);
     let (remaining, since) = (world.servers[0].writes.clone(), world.now + 1);
-    (1..SERVERS).for_each(|replica| world.servers[replica].writes.clone_from(&remaining));
+    // The other replica has missed the deletions.
+    world.servers[1].writes = remaining;
+    world.servers[1].priority = 1;
     world.run(2_500);
     failover(&mut world, 0);
     world.run(11_000);
