@@ -255,7 +255,7 @@ impl Sentinel {
             (State::SelectReplica, _) if self.needs_election(facts, &self.masters[&key], failover) => {
                 self.elect_candidate(facts, key, failover);
             }
-            (State::SelectReplica, _) if self.replaces_running_master(facts, &self.masters[&key], failover) => {
+            (State::SelectReplica, _) if self.replaces_running_master(&self.masters[&key], failover) => {
                 self.select_target(facts, key, failover);
             }
             (State::SelectReplica, _) => self.select_candidate(facts, key, failover),
@@ -319,15 +319,15 @@ impl Sentinel {
         self.advance_failover(facts, key);
     }
 
-    fn replaces_running_master(&self, facts: &Facts, master: &Master, failover: &Failover) -> bool {
-        failover.is_forced() && !self.has_master_failed(facts, master, failover)
+    fn replaces_running_master(&self, master: &Master, failover: &Failover) -> bool {
+        failover.is_forced() && !self.has_master_failed(master, failover)
     }
 
     /// Returns true if the failover must hold an election among the servers. A master that answers hands over instead.
     fn needs_election(&self, facts: &Facts, master: &Master, failover: &Failover) -> bool {
         let is_silent =
             master.server.info_at < Some(failover.started) && facts.now.since(failover.since) > RUNNING_CHOICE_MS;
-        let hands_over = self.replaces_running_master(facts, master, failover) && master.server.role == Role::Master;
+        let hands_over = self.replaces_running_master(master, failover) && master.server.role == Role::Master;
         matches!(failover.protocol, Protocol::Election(_)) || master.is_ack_group() && (is_silent || !hands_over)
     }
 
@@ -432,7 +432,7 @@ impl Sentinel {
     fn promote_selected(&mut self, facts: &Facts, key: Key, replica: Key) {
         let master = &self.masters[&key];
         let is_planned =
-            |it: &Failover| matches!(it.protocol, Protocol::Direct) && self.replaces_running_master(facts, master, it);
+            |it: &Failover| matches!(it.protocol, Protocol::Direct) && self.replaces_running_master(master, it);
         debug_assert!(master.server.role == Role::Replica || !master.failover().is_some_and(is_planned));
         self.on_selected(key, replica);
         self.enter_failover_state(facts, key, State::SendReplicaofNoOne);

@@ -142,12 +142,14 @@ impl Sentinel {
 
     /// Returns true if the master has failed. That includes a restart that has lost data, because a handover would wait
     /// until a replica has copied that state.
-    pub(super) fn has_master_failed(&self, facts: &Facts, master: &Master, failover: &Failover) -> bool {
+    pub(super) fn has_master_failed(&self, master: &Master, failover: &Failover) -> bool {
         let server = &master.server;
         let has_lost_keys = |restart: Restart| {
-            let best = self.select_replica(facts, master).map(|key| &master.replicas[&key].server);
-            // An earlier report may lack the master's last deletions, and expiry explains a small difference.
-            let kept = best.filter(|it| it.info_at > Some(restart.at)).map(|it| it.info.keys - it.info.keys / 10);
+            // An earlier report or a lagging replica may lack the master's last deletions.
+            let reports = master.replicas.values().map(|it| &it.server).filter(|it| it.info_at > Some(restart.at));
+            let newest = reports.map(|it| (it.info.offset, it.info.keys)).max();
+            // Expiry explains a small difference.
+            let kept = newest.map(|(_, keys)| keys - keys / 10);
             failover.started.since(restart.at) < RESCUE_MS && restart.keys.is_some_and(|keys| Some(keys) < kept)
         };
         self.has_failed(server, failover)
@@ -289,7 +291,7 @@ impl Sentinel {
     /// Ends a handover that the master's INFO cannot advance.
     pub(super) fn check_handover(&mut self, facts: &Facts, key: Key, failover: &Failover) {
         let (master, waited) = (&self.masters[&key], facts.now.since(failover.since));
-        let has_failed = self.has_master_failed(facts, master, failover)
+        let has_failed = self.has_master_failed(master, failover)
             || waited > OVERDUE_MS && self.fails_at(FailPoint::PromotesBesideSilentMaster);
         if master.is_ack_group() {
             let is_stuck =

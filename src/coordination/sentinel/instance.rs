@@ -74,6 +74,8 @@ pub struct Server {
     /// The role that the server reports, or the expected role until its first INFO reply.
     pub(super) role: Role,
     pub(super) role_since: Millis,
+    /// True if the server has reported the master role since its last restart.
+    pub(super) was_master: bool,
     /// When the server began to replicate from its current master.
     pub(super) followed_since: Millis,
 }
@@ -95,6 +97,7 @@ impl Server {
             advice: None,
             role,
             role_since: now,
+            was_master: false,
             followed_since: now,
         }
     }

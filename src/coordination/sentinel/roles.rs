@@ -31,6 +31,7 @@ impl Sentinel {
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
         let old = &server.info;
         info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
+        server.was_master = server.was_master && !is_restarted || info.role == Some(Role::Master);
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }

@@ -54,13 +54,11 @@ fn is_opaque(word: &[u8]) -> bool {
     word.len() > WORD_LEN_MAX || !is_plain && !str::from_utf8(word).is_ok_and(|text| !text.contains(char::is_control))
 }
 
-/// Returns true for a long random word, such as a ULID or a session token. Unlike `oauth2AccessToken`, it has several
-/// numbers, or keeps changing between digits, upper case and lower case.
+/// Returns true for a long word with several numbers, such as a ULID. The spelling of other tokens does not tell them
+/// from names such as `getUserByIdV2Cache`.
 fn is_token(word: &[u8]) -> bool {
-    let numbers = word.split(|byte| !byte.is_ascii_digit()).filter(|digits| !digits.is_empty()).count();
-    let class = |byte: &u8| (byte.is_ascii_digit(), byte.is_ascii_uppercase());
-    let changes = word.array_windows().filter(|[left, right]| class(left) != class(right)).count();
-    word.len() >= TOKEN_LEN_MIN && word.is_ascii() && (numbers >= 3 || numbers > 0 && 5 * changes >= 2 * word.len())
+    let numbers = word.split(|byte| !byte.is_ascii_digit()).filter(|digits| !digits.is_empty());
+    word.len() >= TOKEN_LEN_MIN && word.is_ascii() && numbers.count() >= 3
 }
 
 /// If `word` looks like an ID or ends with one, returns the length of the text before the ID. A word with a few inner
@@ -236,7 +234,7 @@ mod tests {
             ("oauth2AccessToken:17", "oauth2AccessToken:*"),
             ("双11活动库存:17", "双11活动库存:*"),
             ("s3PresignedUrlCache:17", "s3PresignedUrlCache:*"),
-            ("user_xKq7mZpTbWnRcYhLdVsa_cart", "user_*_cart"),
+            ("getUserByIdV2Cache:17", "getUserByIdV2Cache:*"),
             ("web3wallet:17", "web3wallet:*"),
             ("app:01ARZ3NDEKTSV4RRFFQ69G5FAV:session:17", "app:*:session:*"),
             ("{user1000}.following", "{user*}.following"),

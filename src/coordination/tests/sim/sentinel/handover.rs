@@ -197,9 +197,11 @@ fn deletions_before_a_restart_excuse_no_loss() {
     world.run(60_000);
     restart_with_half_of_the_keys(&mut world, 2_000);
     let (remaining, since) = (world.servers[0].writes.clone(), world.now + 1);
-    // The other replica has missed the deletions.
+    // The other replica has missed the deletions. It has restarted, because the model derives offsets from keys.
     world.servers[1].writes = remaining;
-    world.servers[1].priority = 1;
+    (world.servers[2].restores_offset, world.servers[2].priority) = (false, 1);
+    world.kill(2);
+    world.start(2);
     world.run(2_500);
     failover(&mut world, 0);
     world.run(11_000);
@@ -208,15 +210,30 @@ fn deletions_before_a_restart_excuse_no_loss() {
 }
 
 #[test]
-fn master_that_replicates_itself_is_restored_although_the_former_master_is_dead() {
+fn demoted_master_is_restored_although_the_former_master_is_dead() {
     let mut world = World::formed(2, 3, 1);
     world.kill(0);
     world.until("a new master", 10_000, World::is_converged);
     world.run(3_000);
+    let (now, clock) = (world.now, world.clock(1));
+    world.servers[1].follow(1, now, clock);
+    world.until("the master role", 20_000, World::is_converged);
+}
+
+#[test]
+fn successor_that_starts_empty_as_its_own_replica_does_not_erase_its_predecessor() {
+    let mut world = World::formed(2, 3, 1);
+    world.kill(0);
+    let kept = world.servers[0].writes.clone();
+    world.until("a new master", 10_000, World::is_converged);
+    world.run(3_000);
     world.kill(1);
-    world.servers[1].disk = Some(1);
+    (world.servers[1].is_persistent, world.servers[1].disk) = (false, Some(1));
     world.start(1);
-    world.until("the master role", 11_000, World::is_converged);
+    world.run(15_000);
+    world.start(0);
+    world.until("a master", 30_000, World::is_converged);
+    assert!(world.servers[1].writes.starts_with(&kept));
 }
 
 #[test]
