@@ -414,9 +414,8 @@ fn apply_value(digest: &mut u64, step: Step, reply: &Reply, round: &Round, next:
             }
         }
         Step::SortedSet(start) => {
-            for [member, score] in items.as_chunks().0 {
-                add(digest, hash_number(hash_reply(0, member), score));
-            }
+            let pairs = items.as_chunks().0.iter();
+            pairs.for_each(|[member, score]| add(digest, hash_number(hash_reply(0, member), score)));
             if items.len() == 2 * round.elements {
                 next(Step::SortedSet(start + round.elements));
             }
