@@ -74,8 +74,6 @@ pub struct Server {
     /// The role that the server reports, or the expected role until its first INFO reply.
     pub(super) role: Role,
     pub(super) role_since: Millis,
-    /// True if the server has reported the master role since its last restart.
-    pub(super) was_master: bool,
     /// When the server began to replicate from its current master.
     pub(super) followed_since: Millis,
 }
@@ -97,7 +95,6 @@ impl Server {
             advice: None,
             role,
             role_since: now,
-            was_master: false,
             followed_since: now,
         }
     }
@@ -169,6 +166,8 @@ pub struct Master {
     pub(super) odown_since: Option<Millis>,
     /// When a restart of the master was detected. Cleared when the master replies PONG.
     pub(super) rebooted_at: Option<Millis>,
+    /// The run id in the last INFO that reported the master role. SENTINEL RESET keeps it.
+    pub(super) run_id_as_master: Option<String>,
     /// The master's last restart, until a replica has synced from it.
     pub(super) restart: Option<Restart>,
     /// Since when the master has needed an election among the servers (`min-replicas-to-ack`).

@@ -37,10 +37,11 @@ impl Sentinel {
     }
 
     /// Returns true if the master is in the state that an interrupted handover leaves. A server that has started as its
-    /// own replica may have lost data, so it does not count.
-    fn is_demoted_to_itself(&self, server: &Server) -> bool {
+    /// own replica, or that no replica has followed since its restart, may have lost data, so it does not count.
+    fn is_demoted_to_itself(&self, master: &Master) -> bool {
+        let (server, info) = (&master.server, &master.server.info);
         let is_own = |(host, port): &(String, u16)| self.matches_address(host, *port, &server.address);
-        server.was_master && server.info.master.as_ref().is_some_and(is_own)
+        master.run_id_as_master == info.run_id && master.restart.is_none() && info.master.as_ref().is_some_and(is_own)
     }
 
     /// Returns true if the monitored master has for a while been a replica of itself or of one of its replicas, and none of
@@ -53,7 +54,7 @@ impl Sentinel {
         let is_master = |replica: &Replica| replica.server.role == Role::Master && replica.server.down_since.is_none();
         facts.now.since(server.followed_since) > self.times.publish_period * 4
             && !master.replicas.values().any(is_master)
-            && (self.is_demoted_to_itself(server) || self.replicates_from_replica(master, server, host, *port))
+            && (self.is_demoted_to_itself(master) || self.replicates_from_replica(master, server, host, *port))
     }
 
     /// Returns true if the monitored master and all its replicas report the replica role, and a replica may have newer
@@ -76,7 +77,7 @@ impl Sentinel {
         let master = &self.masters[&key];
         let is_better = |replica: &Replica| seems_newer(&replica.server.info, &master.server.info);
         // A master without keys may have lost them, unless a sentinel has demoted it for a handover.
-        let has_its_data = master.server.info.keys > 0 || self.is_demoted_to_itself(&master.server);
+        let has_its_data = master.server.info.keys > 0 || self.is_demoted_to_itself(master);
         let has_newest_data = has_its_data && !master.replicas.values().any(is_better);
         // Wait after voting for a failover: the master may have the newest data only because it has just synchronized
         // with the replica that another sentinel is promoting.

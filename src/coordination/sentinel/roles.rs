@@ -31,7 +31,6 @@ impl Sentinel {
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
         let old = &server.info;
         info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
-        server.was_master = server.was_master && !is_restarted || info.role == Some(Role::Master);
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }
@@ -54,6 +53,9 @@ impl Sentinel {
         }
         if let InstanceId::Master(key) = instance {
             let master = self.masters.get_mut(&key).expect("master exists");
+            if role == Some(Role::Master) {
+                master.run_id_as_master.clone_from(&master.server.info.run_id);
+            }
             master.removed_by_reset.retain(|(_, at)| facts.now.since(*at) < RECALL_MS);
             if is_restarted && master.config.reboot_down_after != 0 {
                 master.rebooted_at = Some(facts.now);

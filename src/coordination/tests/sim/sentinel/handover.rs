@@ -221,19 +221,39 @@ fn demoted_master_is_restored_although_the_former_master_is_dead() {
 }
 
 #[test]
-fn successor_that_starts_empty_as_its_own_replica_does_not_erase_its_predecessor() {
-    let mut world = World::formed(2, 3, 1);
-    world.kill(0);
-    let kept = world.servers[0].writes.clone();
-    world.until("a new master", 10_000, World::is_converged);
-    world.run(3_000);
-    world.kill(1);
-    (world.servers[1].is_persistent, world.servers[1].disk) = (false, Some(1));
-    world.start(1);
+fn successor_that_restarts_empty_and_follows_itself_does_not_erase_its_predecessor() {
+    for starts_as_master in [false, true] {
+        let mut world = World::formed(2, 3, 1);
+        world.kill(0);
+        let kept = world.servers[0].writes.clone();
+        world.until("a new master", 10_000, World::is_converged);
+        world.run(3_000);
+        world.kill(1);
+        (world.servers[1].is_persistent, world.servers[1].disk) = (false, (!starts_as_master).then_some(1));
+        world.start(1);
+        world.run(500);
+        let (now, clock) = (world.now, world.clock(1));
+        world.servers[1].follow(1, now, clock);
+        world.run(15_000);
+        world.start(0);
+        world.until("a master", 30_000, World::is_converged);
+        assert!(world.servers[1].writes.starts_with(&kept));
+    }
+}
+
+#[test]
+fn master_is_restored_after_a_reset_in_the_middle_of_its_demotion() {
+    let mut world = group(0, LONG);
+    world.servers[0].supports_failover = false;
+    let since = world.now;
+    failover(&mut world, 2);
+    while world.servers[0].master.is_none() {
+        world.run(1);
+    }
+    (0..3).for_each(|sentinel| _ = world.apply(sentinel, |core, facts| core.reset(facts, NAME.as_bytes())));
     world.run(15_000);
-    world.start(0);
-    world.until("a master", 30_000, World::is_converged);
-    assert!(world.servers[1].writes.starts_with(&kept));
+    assert!(world.is_converged() && longest_outage(&world, since) < 11_000);
+    assert_no_lost_writes(&world, 0);
 }
 
 #[test]
