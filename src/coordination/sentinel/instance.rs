@@ -166,8 +166,8 @@ pub struct Master {
     pub(super) odown_since: Option<Millis>,
     /// When a restart of the master was detected. Cleared when the master replies PONG.
     pub(super) rebooted_at: Option<Millis>,
-    /// The run id in the last INFO that reported the master role. SENTINEL RESET keeps it.
-    pub(super) run_id_as_master: Option<String>,
+    /// The master's run id when a replica was last seen to have synced from it. SENTINEL RESET keeps it.
+    pub(super) followed_run_id: Option<String>,
     /// The master's last restart, until a replica has synced from it.
     pub(super) restart: Option<Restart>,
     /// Since when the master has needed an election among the servers (`min-replicas-to-ack`).

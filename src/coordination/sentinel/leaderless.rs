@@ -36,12 +36,12 @@ impl Sentinel {
             && master.replicas.values().any(is_eligible)
     }
 
-    /// Returns true if the master is in the state that an interrupted handover leaves. A server that has started as its
-    /// own replica, or that no replica has followed since its restart, may have lost data, so it does not count.
+    /// Returns true if the master is in the state that an interrupted handover leaves. A process that no replica has
+    /// followed as its master may have lost data in a restart, so it does not count.
     fn is_demoted_to_itself(&self, master: &Master) -> bool {
         let (server, info) = (&master.server, &master.server.info);
         let is_own = |(host, port): &(String, u16)| self.matches_address(host, *port, &server.address);
-        master.run_id_as_master == info.run_id && master.restart.is_none() && info.master.as_ref().is_some_and(is_own)
+        master.followed_run_id == info.run_id && info.master.as_ref().is_some_and(is_own)
     }
 
     /// Returns true if the monitored master has for a while been a replica of itself or of one of its replicas, and none of

@@ -50,7 +50,7 @@ impl Sentinel {
             vote: Vote::default(),
             odown_since: None,
             rebooted_at: None,
-            run_id_as_master: None,
+            followed_run_id: None,
             restart: None,
             needs_election_since: None,
             cut_off_since: None,

@@ -53,9 +53,6 @@ impl Sentinel {
         }
         if let InstanceId::Master(key) = instance {
             let master = self.masters.get_mut(&key).expect("master exists");
-            if role == Some(Role::Master) {
-                master.run_id_as_master.clone_from(&master.server.info.run_id);
-            }
             master.removed_by_reset.retain(|(_, at)| facts.now.since(*at) < RECALL_MS);
             if is_restarted && master.config.reboot_down_after != 0 {
                 master.rebooted_at = Some(facts.now);
@@ -98,7 +95,12 @@ impl Sentinel {
         if (is_restarted || was_loading) && matches!(instance, InstanceId::Master(_)) {
             master.restart = Some(Restart { at: facts.now, keys: (!info.is_loading).then_some(info.keys) });
         }
-        master.restart.take_if(|_| master.replicas.values().any(|replica| replica.server.info.replid == info.replid));
+        if master.replicas.values().any(|replica| replica.server.info.replid == info.replid) {
+            master.restart = None;
+            if info.role == Some(Role::Master) {
+                master.followed_run_id.clone_from(&info.run_id);
+            }
+        }
     }
 
     fn learn_replicas(&mut self, facts: &Facts, key: Key, replicas: Vec<(String, u16)>) {

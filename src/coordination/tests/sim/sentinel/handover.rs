@@ -211,7 +211,8 @@ fn deletions_before_a_restart_excuse_no_loss() {
 
 #[test]
 fn demoted_master_is_restored_although_the_former_master_is_dead() {
-    let mut world = World::formed(2, 3, 1);
+    let mut world = World::formed(3, 3, 1);
+    world.servers[1].priority = 1;
     world.kill(0);
     world.until("a new master", 10_000, World::is_converged);
     world.run(3_000);
@@ -222,7 +223,7 @@ fn demoted_master_is_restored_although_the_former_master_is_dead() {
 
 #[test]
 fn successor_that_restarts_empty_and_follows_itself_does_not_erase_its_predecessor() {
-    for starts_as_master in [false, true] {
+    for (starts_as_master, restarts_sentinels) in [(false, false), (true, false), (true, true)] {
         let mut world = World::formed(2, 3, 1);
         world.kill(0);
         let kept = world.servers[0].writes.clone();
@@ -230,6 +231,10 @@ fn successor_that_restarts_empty_and_follows_itself_does_not_erase_its_predecess
         world.run(3_000);
         world.kill(1);
         (world.servers[1].is_persistent, world.servers[1].disk) = (false, (!starts_as_master).then_some(1));
+        for sentinel in (2..5).filter(|_| restarts_sentinels) {
+            world.kill(sentinel);
+            world.start(sentinel);
+        }
         world.start(1);
         world.run(500);
         let (now, clock) = (world.now, world.clock(1));
