@@ -126,7 +126,8 @@ fn one_node_does_not_pass_for_its_cluster() {
     let _stat = open(&mut browser, &format!("{} 0.5", address(&nodes[0])));
     browser.wait_for("#figures", "Keys 1 Clients");
     browser.wait_for("#figures", "only 1 of 3 servers");
-    master.call(&["CLUSTER", "DELSLOTS", "0"]);
+    // With the higher epoch, the new node wins slot 0.
+    other.client().call(&["CLUSTER", "SET-CONFIG-EPOCH", "100"]);
     other.client().call(&["CLUSTER", "ADDSLOTS", "0"]);
     master.call(&["CLUSTER", "MEET", "127.0.0.1", &other.port.to_string()]);
     browser.wait_for("#figures", "Keys 1 only 1 of 2 masters");

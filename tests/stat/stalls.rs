@@ -305,7 +305,11 @@ fn redis_is_explained_as_far_as_it_reports() {
 fn page_lists_stalls_with_their_causes() {
     let Some(mut browser) = Browser::start() else { return };
     let server = Server::start();
-    server.client().call(&["EVAL", SPIN, "1", "<b>jobs</b>", "300"]);
+    // On a busy machine, the cause may be a wait for the CPU.
+    wait_until("a stall by the script", || {
+        server.client().call(&["EVAL", SPIN, "1", "<b>jobs</b>", "300"]);
+        server.client().call(&["INFO", "stalls"]).text().contains("cause=script")
+    });
     let stat = start(&format!("127.0.0.1:{} 0.2 --server=127.0.0.1:0", server.port), &[]);
     browser.open(&format!("http://127.0.0.1:{}/", port(&stat)));
     browser.wait_for("#stalls", "script EVAL");

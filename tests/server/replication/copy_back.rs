@@ -16,8 +16,11 @@ fn crashed_master_copies_the_data_back_and_its_replicas_continue() {
     ];
     for (options, loses_disk) in cases {
         let (mut master, replica) = pair(options);
+        // A disk-based sync replaces the snapshot, which must not get the new key.
+        master.run("DEL new");
         let other = add_replica(&master, options);
-        wait_for_sync(&master, &replica);
+        master.ok("SET new 1");
+        [&replica, &other].into_iter().for_each(|replica| wait_for_sync(&master, replica));
         // The master knows no password of its replicas.
         let replicas = [replica, other].map(|mut node| {
             node.change_password("secret");
