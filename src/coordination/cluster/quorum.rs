@@ -6,7 +6,7 @@
 use redstart_base::millis::Millis;
 
 use super::core::{Cluster, Facts};
-use super::nodes::{Flags, MYSELF, Node, Peer};
+use super::nodes::{Flags, Link, MYSELF, Node, Peer};
 use super::voters::Policy;
 
 /// A node is unresponsive if a ping has been unanswered for this long, or for the node timeout if that is shorter.
@@ -51,7 +51,10 @@ impl Cluster {
     pub(super) fn may_reach_quorum(&self, facts: &Facts) -> bool {
         let may_answer = |peer: Peer| {
             let node = &self.nodes[peer];
-            let is_pending = |at| Cluster::is_linked(node) && facts.now.since(at) <= self.ping_limit();
+            // After this node's start, the first connection attempt stands for the first ping.
+            let is_connecting = matches!(node.link, Link::Connecting) && node.data_received.is_none();
+            let is_pending =
+                |at| (Cluster::is_linked(node) || is_connecting) && facts.now.since(at) <= self.ping_limit();
             peer == MYSELF || node.ping_sent.is_none_or(is_pending)
         };
         let may_vote = |peer: Peer| {

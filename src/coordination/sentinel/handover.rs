@@ -146,7 +146,8 @@ impl Sentinel {
         let server = &master.server;
         let has_lost_keys = |restart: Restart| {
             // An earlier report or a lagging replica may lack the master's last deletions.
-            let reports = master.replicas.values().map(|it| &it.server).filter(|it| it.info_at > Some(restart.at));
+            let reports =
+                master.replicas.values().map(|it| &it.server).filter(|it| it.info_at >= Some(failover.started));
             let newest = reports.map(|it| (it.info.offset, it.info.keys)).max();
             // Expiry explains a small difference.
             let kept = newest.map(|(_, keys)| keys - keys / 10);

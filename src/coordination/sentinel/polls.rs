@@ -86,7 +86,9 @@ impl Sentinel {
                 let server = master.replicas.get(&key).map(|replica| &replica.server);
                 let is_abnormal = |info: &super::info::Info| info.link_down_ms != 0 || info.role == Some(Role::Master);
                 let is_failing_over = master.server.down_since.is_some() || failover.is_some();
-                let needs_fast_polling = is_failing_over || server.is_some_and(|server| is_abnormal(&server.info));
+                let awaits_sync = master.restart.is_some();
+                let needs_fast_polling =
+                    is_failing_over || awaits_sync || server.is_some_and(|server| is_abnormal(&server.info));
                 if needs_fast_polling { normal.min(1_000) } else { normal }
             }
             _ => normal,

@@ -401,8 +401,7 @@ fn failover_force_promotes_a_restarted_replica_with_the_data_of_its_files() {
     wait_until("the key to be replicated", || cluster.0[3].call(&["DBSIZE"]) == Reply::Int(1));
     [0, 3].into_iter().for_each(|node| cluster.0[node].kill());
     cluster.0[3].start();
-    // The node refuses the command while it is still connecting to the voters.
-    wait_until("the election", || cluster.0[3].call(&["CLUSTER", "FAILOVER", "FORCE"]) == status("OK"));
+    cluster.0[3].call_ok(&["CLUSTER", "FAILOVER", "FORCE"]);
     wait_until("the replica to take over", || cluster.0[3].is_master() && cluster.0[3].is_healthy());
     assert_eq!(cluster.0[3].call(&["GET", &key]).text(), "kept");
 }

@@ -322,3 +322,15 @@ fn interrupted_failovers_erase_no_write() {
         }
     }
 }
+
+#[test]
+fn restarted_replica_accepts_a_forced_failover_while_it_connects_to_the_voters() {
+    for ms in (0..400).step_by(50) {
+        let (mut world, replica) = (cluster(3, 8 * TIMEOUT, 0, None), 3);
+        world.delay = 300;
+        [MASTER, replica].into_iter().for_each(|node| world.kill(node));
+        world.start(replica);
+        world.run(ms);
+        assert_eq!(world.fail_over(replica, FailoverMode::Force), Ok(()), "after {ms} ms");
+    }
+}
