@@ -52,7 +52,7 @@ impl Cluster {
         let may_answer = |peer: Peer| {
             let node = &self.nodes[peer];
             // After this node's start, the first connection attempt stands for the first ping.
-            let is_connecting = matches!(node.link, Link::Connecting) && node.data_received.is_none();
+            let is_connecting = matches!(node.link, Link::Connecting) && node.acked_ping_sent.is_none();
             let is_pending =
                 |at| (Cluster::is_linked(node) || is_connecting) && facts.now.since(at) <= self.ping_limit();
             peer == MYSELF || node.ping_sent.is_none_or(is_pending)

@@ -66,7 +66,9 @@ impl Sentinel {
         let Some(master) = self.masters.get(&instance.master()) else { return normal };
         // A master that has become a replica is restored, replaced or followed according to its last INFO.
         let is_demoted = matches!(instance, InstanceId::Master(_)) && master.server.role == Role::Replica;
-        let normal = if master.has_ack_reports() || is_demoted { normal.min(1_000) } else { normal };
+        // The first sync after a restart shows in the replication ids, and it may change that of the master too.
+        let awaits_sync = master.restart.is_some();
+        let normal = if master.has_ack_reports() || is_demoted || awaits_sync { normal.min(1_000) } else { normal };
         let failover = master.failover.as_ref();
         let is_electing = failover.is_some_and(|it| it.state == State::SelectReplica && master.is_ack_group());
         let is_handing_over = failover.is_some_and(|it| it.has_tried_handover() && !it.is_promoted());
@@ -86,9 +88,7 @@ impl Sentinel {
                 let server = master.replicas.get(&key).map(|replica| &replica.server);
                 let is_abnormal = |info: &super::info::Info| info.link_down_ms != 0 || info.role == Some(Role::Master);
                 let is_failing_over = master.server.down_since.is_some() || failover.is_some();
-                let awaits_sync = master.restart.is_some();
-                let needs_fast_polling =
-                    is_failing_over || awaits_sync || server.is_some_and(|server| is_abnormal(&server.info));
+                let needs_fast_polling = is_failing_over || server.is_some_and(|server| is_abnormal(&server.info));
                 if needs_fast_polling { normal.min(1_000) } else { normal }
             }
             _ => normal,

@@ -1,5 +1,7 @@
 //! SENTINEL FAILOVER of a running master loses no write, whatever disturbs the handover.
 
+use redstart_base::ids::RunId;
+
 use super::administration::{LONG, failover, group, longest_outage};
 use super::world::{NAME, World};
 use super::{assert_no_lost_writes, recent_writes, seeds};
@@ -259,6 +261,22 @@ fn master_is_restored_after_a_reset_in_the_middle_of_its_demotion() {
     world.run(15_000);
     assert!(world.is_converged() && longest_outage(&world, since) < 11_000);
     assert_no_lost_writes(&world, 0);
+}
+
+/// Redis changes its replication id when its first replica syncs.
+#[test]
+fn master_that_is_demoted_soon_after_its_restart_and_first_sync_is_restored() {
+    let mut world = group(0, LONG);
+    world.cuts.extend([(0, 1), (1, 0), (0, 2), (2, 0)]);
+    world.kill(0);
+    world.start(0);
+    world.run(500);
+    world.servers[0].replid = RunId::random(&mut world.rng);
+    heal(&mut world);
+    world.run(2_500);
+    let (now, clock) = (world.now, world.clock(0));
+    world.servers[0].follow(0, now, clock);
+    world.until("the master role", 20_000, |world| world.servers[0].master.is_none());
 }
 
 #[test]
