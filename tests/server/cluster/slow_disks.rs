@@ -388,9 +388,14 @@ fn nodes_conf_is_preallocated_only_on_ext4_during_a_sync() {
     assert!(!has("allocated"));
 
     node.dir().write("ext4", "");
-    node.call_ok(&["CLUSTER", "ADDSLOTS", "2"]);
-    assert!(has("allocated"));
-    assert!(node.dir().read("nodes.conf").contains(" 0-2\n"));
+    // The hanging fsync may be another file's. The sync of nodes.conf then begins at the next tick.
+    let mut slot = 1;
+    wait_until("an allocation", || {
+        slot += 1;
+        node.call_ok(&["CLUSTER", "ADDSLOTS", &slot.to_string()]);
+        has("allocated")
+    });
+    assert!(node.dir().read("nodes.conf").contains(&format!(" 0-{slot}\n")));
 }
 
 /// Delays the replacement of a backup, and marks it with the file `unsynced`. A directory's fsync renames that file.
