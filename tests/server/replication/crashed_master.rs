@@ -36,6 +36,7 @@ pub fn wait_for_sync(master: &Node, replica: &Node) {
     wait_until("the replica to have the master's position", || {
         replica.client().info("master_link_status") == "up" && position(master) == position(replica)
     });
+    wait_until("the sync's child to end", || master.client().info("rdb_bgsave_in_progress") == "0");
 }
 
 pub fn has_new_key(node: &Node) -> bool {
