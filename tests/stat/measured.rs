@@ -186,15 +186,15 @@ fn pause_of_redis_stat_leaves_a_gap_and_no_spike() {
     let stat = open(&mut browser, &format!("{} 0.5", address(&server)));
     wait_for_rounds(&mut browser, 4);
     stat.signal(Signal::SIGSTOP);
-    server.client().wait_server_ms(4000);
+    // Another server measures the pause, so that the monitored one gets no command from this test.
+    server_with("").client().wait_server_ms(4000);
     let before = line(&mut browser, COMMANDS, 0).len();
     stat.signal(Signal::SIGCONT);
     wait_for_rounds(&mut browser, 5);
     assert!(line(&mut browser, MEMORY, 1)[before..].contains(&None));
-    // Only the pause had the test's own commands, so all later rates are those of one sample per round.
+    // No rate exceeds that of one sample per round.
     let rates = line(&mut browser, COMMANDS, 1);
-    let later = rates[before..].iter().skip_while(|rate| rate.is_some()).skip(2);
-    assert!(later.flatten().all(|rate| *rate < 40.0), "{rates:?}");
+    assert!(rates[before..].iter().flatten().all(|rate| *rate < 40.0), "{rates:?}");
     assert_eq!(browser.errors, [""; 0]);
 }
 
