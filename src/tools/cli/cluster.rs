@@ -24,6 +24,7 @@ mod options;
 pub mod output;
 mod placement;
 mod reshard;
+mod snapshots;
 mod topology;
 
 use super::format::{self, Output};
@@ -138,16 +139,15 @@ pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, CliError> {
             cluster.info()?;
             cluster.require_slot_owners().map(|()| 0)
         }
-        "check" | "fix" => {
-            let mut cluster = open(args)?;
+        "check" | "fix" => move_and_save(open(args)?, |cluster| {
             cluster.info()?;
             let has_valid_slots = cluster.check_or_fix(false, *name == "fix")?;
             let has_masters = *name == "fix" || cluster.check_elections();
             Ok(i32::from(!(has_valid_slots && has_masters)))
-        }
+        }),
         "doctor" => doctor::run(options, &addr_from_args(args)?),
-        "reshard" => open(args)?.reshard(),
-        "rebalance" => open(args)?.rebalance(),
+        "reshard" => move_and_save(open(args)?, Cluster::reshard),
+        "rebalance" => move_and_save(open(args)?, Cluster::rebalance),
         "add-node" => {
             let (new, addr) = (addr_from_args(&args[..1])?, addr_from_args(&args[1..])?);
             output::step(format!(">>> Adding node {new} to cluster {addr}"));
@@ -172,6 +172,17 @@ pub fn run(options: &Options, words: &[Vec<u8>]) -> Result<i32, CliError> {
         },
         _ => call(open(&args[..1])?, &words[2..]),
     }
+}
+
+/// Runs a subcommand that may move keys. The keys that have moved are saved even if it fails.
+fn move_and_save<'a>(
+    mut cluster: Cluster<'a>,
+    subcommand: impl FnOnce(&mut Cluster<'a>) -> Result<i32, CliError>,
+) -> Result<i32, CliError> {
+    let result = subcommand(&mut cluster);
+    let saved = cluster.save_targets();
+    let status = result?;
+    saved.map(|()| status)
 }
 
 /// Returns `host:port` from one `host:port` argument or from separate host and port arguments.

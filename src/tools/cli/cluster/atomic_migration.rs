@@ -246,7 +246,7 @@ impl AtomicMigration<'_, '_> {
 
     /// Reports a job that has left the slots at the source. Returns `Ok` if key-by-key migration should be tried.
     fn give_up(&mut self, failure: &Failure, old_jobs: &BTreeSet<String>) -> Result<(), CliError> {
-        self.stop.exit_if_pending()?;
+        self.cluster.exit_if_stopped(self.stop)?;
         let target_error = self.target_error(old_jobs);
         let is_full = target_error.as_ref().is_some_and(|text| text.contains("OOM")) && self.target_cannot_evict();
         let reason = match (failure, target_error) {

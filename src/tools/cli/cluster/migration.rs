@@ -260,6 +260,7 @@ impl Cluster<'_> {
         progress: Progress,
     ) -> Result<(), String> {
         for (db, keys) in keys {
+            self.unsaved_targets.insert(target);
             self.nodes[source].select(db)?;
             self.nodes[target].select(db)?;
             self.move_keys_of_selected_database(source, target, slot, keys, progress)?;

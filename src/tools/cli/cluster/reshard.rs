@@ -38,16 +38,17 @@ impl Cluster<'_> {
         progress: Progress,
         stop: &StopRequest,
     ) -> Result<(), CliError> {
+        self.unsaved_targets.insert(target);
         if self.options.cluster.method != MigrationMethod::KeyByKey
             && (AtomicMigration { cluster: self, source, target, slots, stop }).run(progress)?
         {
-            return stop.exit_if_pending();
+            return self.exit_if_stopped(stop);
         }
         let moved = self.move_in_batches(source, target, slots, progress, stop);
         // Send the new slot owners to all masters even after a failure, because some slots may have moved.
         let broadcast = self.broadcast_owners().map_err(CliError::new);
         moved.and(broadcast)?;
-        stop.exit_if_pending()
+        self.exit_if_stopped(stop)
     }
 
     /// Moves `slots` in batches, until the user asks to stop. A failure leaves slots in the migrating or importing

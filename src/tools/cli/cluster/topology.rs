@@ -30,6 +30,8 @@ pub struct Cluster<'a> {
     pub error_count: usize,
     /// Moved slots whose new owner (an index into `nodes`) has not been broadcast to all masters yet.
     pub unannounced: BTreeMap<Slot, usize>,
+    /// The masters that may have received keys, as indices into `nodes`.
+    pub unsaved_targets: BTreeSet<usize>,
 }
 
 impl<'a> Cluster<'a> {
@@ -60,7 +62,8 @@ impl<'a> Cluster<'a> {
     }
 
     pub fn new(options: &'a Options, nodes: Vec<Node>) -> Cluster<'a> {
-        Cluster { options, nodes, unreachable: Vec::new(), error_count: 0, unannounced: BTreeMap::new() }
+        let (unannounced, unsaved_targets) = Default::default();
+        Cluster { options, nodes, unreachable: Vec::new(), error_count: 0, unannounced, unsaved_targets }
     }
 
     fn try_connect(&self, addr: &str) -> Option<Node> {
