@@ -11,7 +11,7 @@ pub fn describe(info: &Info) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (kind, noun) in [(KeptKind::Snapshot, "a snapshot"), (KeptKind::Aof, "an AOF")] {
         for (_, path) in info.with_prefix(kind.info_prefix()) {
-            let what = format!("{noun} that may have data which the server has not loaded is kept in {path}");
+            let what = format!("{noun} that may have data which the server lacks is kept in {path}");
             found.push((what, format!("on that machine, {}", restore_advice(kind, Path::new(path), &address))));
         }
     }

@@ -172,6 +172,21 @@ impl SlotRecords {
     }
 }
 
+/// Returns the slots that this master has lost since the snapshot that it has loaded, if there are any.
+pub(crate) fn lost_since_snapshot(srv: &Server) -> Option<SlotSet> {
+    Some(srv.replication.slot_records.lost_since_snapshot(&srv.cluster.as_ref()?.core)).filter(|lost| !lost.is_empty())
+}
+
+/// Called before the AOF writes to one of the [`lost_since_snapshot`]. If that slot is empty, the keys that follow are
+/// not the snapshot's outdated copy. They may belong to a move back to this node that nodes.conf does not record yet.
+pub(crate) fn before_replayed_write(srv: &mut Server, slot: Slot) {
+    if let Some((_, slots)) = &mut srv.replication.slot_records.origin
+        && srv.ks.count_in_slot(slot) == 0
+    {
+        slots.remove(slot);
+    }
+}
+
 /// Returns the value of [`ORIGIN_FIELD`] for a new snapshot, if this node's shard has slots.
 pub(crate) fn origin_value(srv: &Server) -> Option<String> {
     let core = &srv.cluster.as_ref()?.core;

@@ -19,6 +19,7 @@ use self::choice::{Choice, Facts, SnapshotFacts};
 use super::DataSource;
 use super::aof::{Aof, AofLoadOutcome, LoadedChecksums, kept, two_aofs_error};
 use super::origin::{self, AfterAof, Relation};
+use crate::cluster::slot_records;
 use crate::{Server, startup};
 
 fn remove_leftovers(config: &Config) {
@@ -94,6 +95,13 @@ impl Server {
         }
         if self.persistence.source == DataSource::Snapshot && self.persistence.is_load_incomplete {
             origin::disown(&snapshot);
+        }
+        if self.persistence.source == DataSource::Snapshot
+            && let Some(lost) = slot_records::lost_since_snapshot(self)
+            && lost.iter().any(|slot| self.ks.count_in_slot(slot) > 0)
+        {
+            let why = "this node may delete its keys of slots that another node now owns";
+            kept::keep_snapshot(&snapshot, why, self.config.main_port());
         }
         self.persistence.aof.list_kept_copies(&self.config);
         Ok(())

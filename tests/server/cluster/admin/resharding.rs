@@ -1,10 +1,11 @@
 //! Slot migration: to new masters, interrupted, and with commands in an unusual order.
 
 use super::fixture::{
-    LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, cli, close_slot, form, is_error, migrate, node, open_slot, slot_of,
+    LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, cli, close_slot, form, form_with, is_error, migrate, node, open_slot,
+    slot_of, tool,
 };
 use crate::fixtures::nodes::{Cluster, Node};
-use crate::harness::{Reply, encode_request, error, status};
+use crate::harness::{Reply, bulk, encode_request, error, status};
 use std::time::Duration;
 
 /// A node timeout that is short enough to wait out after a node has joined, and long enough for a migration on a loaded
@@ -188,4 +189,92 @@ fn promoted_replica_continues_an_open_migration_and_keeps_a_slot_just_imported()
         !is_error(&reply, "CLUSTERDOWN")
     });
     assert_eq!(reply, error(&format!("ASK {leaving} {}", cluster[1].address())));
+}
+
+/// Returns the arguments that move slot 0, which has the key `{06S}`, from the first master to the second.
+fn reshard_first_slot(cluster: &Cluster) -> String {
+    let (entry, from, to) = (cluster[0].address(), cluster[0].id(), cluster[1].id());
+    format!("--cluster reshard {entry} --cluster-from {from} --cluster-to {to} --cluster-slots 1 --cluster-yes")
+}
+
+#[test]
+fn reshard_saves_a_target_that_relies_on_save_points() {
+    for method in ["--cluster-use-atomic-slot-migration", "--cluster-key-by-key"] {
+        let mut cluster = form_with(2, 0, LONG_TIMEOUT, "--save 3600 1");
+        cluster[0].ok("SET {06S} v");
+        // This snapshot lacks the moved key, so redis-cli must begin another one.
+        cluster[1].ok("SET {a} v");
+        cluster[1].ok("CONFIG SET rdb-key-save-delay 300000");
+        cluster[1].run("BGSAVE");
+        cli(&format!("{} {method}", reshard_first_slot(&cluster)));
+        cluster[1].kill();
+        cluster[1].start();
+        assert_eq!(cluster[1].run("CLUSTER COUNTKEYSINSLOT 0"), Reply::Int(1), "{method}");
+    }
+}
+
+#[test]
+fn reshard_saves_neither_a_cache_nor_a_target_with_an_aof() {
+    for options in ["", "--save 3600 1 --appendonly yes"] {
+        let cluster = form_with(2, 0, LONG_TIMEOUT, options);
+        cluster[0].ok("SET {06S} v");
+        let output = cli(&reshard_first_slot(&cluster));
+        assert!(!output.contains("WARNING") && !cluster[1].dir().join("dump.rdb").exists(), "{output}");
+    }
+}
+
+#[test]
+fn reshard_fails_if_the_snapshot_fails_and_warns_if_it_is_refused() {
+    let cluster = form_with(2, 0, LONG_TIMEOUT, "--save 3600 1");
+    cluster[0].ok("SET {06S} v");
+    cluster[1].ok("ACL SETUSER default -bgsave");
+    let output = cli(&reshard_first_slot(&cluster));
+    assert!(output.contains("has saved the moved keys (NOPERM"), "{output}");
+
+    cluster[1].ok("ACL SETUSER default +bgsave");
+    std::fs::create_dir_all(cluster[1].dir().join("dump.rdb/in-the-way")).unwrap();
+    let (succeeded, output) = tool("redis-cli", &reshard_first_slot(&cluster));
+    assert!(!succeeded && output.contains("the snapshot has failed"), "{output}");
+}
+
+/// A power cut can remove `SETSLOT IMPORTING` from nodes.conf, although the AOF has the keys that followed it.
+#[test]
+fn former_owner_keeps_returned_keys_although_nodes_conf_lacks_the_import() {
+    let mut cluster = form_with(2, 0, LONG_TIMEOUT, "--appendonly yes --appendfsync always");
+    cluster[0].ok("SET {06S} old");
+    cluster[0].run("BGREWRITEAOF");
+    cluster.wait("the base file lists the slot", || {
+        let info = cluster[0].text("INFO persistence");
+        info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
+    });
+    cli(&format!("{} --cluster-key-by-key", reshard_first_slot(&cluster)));
+    cluster[0].ok("CLUSTER SAVECONFIG");
+    let path = cluster[0].dir().join("nodes.conf");
+    let before_import = std::fs::read(&path).unwrap();
+    cluster[1].ok("SET {06S} new");
+    open_slot(0, &cluster[1], &cluster[0]);
+    migrate("{06S}", &cluster[1], &cluster[0]);
+    cluster[0].kill();
+    std::fs::write(&path, before_import).unwrap();
+
+    cluster[0].start();
+    assert!(cluster[0].myself_line().contains("[0-<-"), "{}", cluster[0].myself_line());
+    cluster.wait_until_healthy();
+    cli(&format!("--cluster fix {} --cluster-yes", cluster[0].address()));
+    assert_eq!(cluster.routed("GET {06S}"), bulk("new"));
+}
+
+#[test]
+fn source_keeps_its_old_snapshot_before_it_deletes_the_moved_keys() {
+    let mut cluster = form(2, 0, LONG_TIMEOUT);
+    cluster[0].ok("SET {06S} v");
+    cluster[0].ok("SAVE");
+    let snapshot = std::fs::read(cluster[0].dir().join("dump.rdb")).unwrap();
+    cli(&reshard_first_slot(&cluster));
+    cluster[0].ok("CLUSTER SAVECONFIG");
+    cluster[0].kill();
+    cluster[0].start();
+    cluster.wait("the source deletes its copy", || cluster[0].text("INFO keyspace").trim() == "# Keyspace");
+    cluster[0].ok("SAVE");
+    assert_eq!(std::fs::read(cluster[0].dir().join("dump.rdb.kept-1")).unwrap(), snapshot);
 }
