@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 
-from . import comparison, guarantees, releases, simulator, timeline
+from . import allowances, comparison, guarantees, releases, simulator, timeline
 from .exchange import Request, Result, has_findings
 from .options import parse, repeat_command
 from .plans import Options
@@ -96,7 +96,7 @@ def print_summary(options: Options, seeds: list[Seed], real_seconds: float) -> N
     faults, losses = Counter[str](), Counter[str]()
     for seed in seeds:
         faults.update(seed.result["faults"])
-        losses.update({guarantees.Row[name].value: keys for name, keys in seed.result["allowed_losses"].items()})
+        losses.update({str(guarantees.Row[name]): keys for name, keys in seed.result["allowed_losses"].items()})
     print()
     print_counts("actions", Counter(step["kind"] for seed in seeds for step in seed.result["steps"][1:]))
     print_counts("faults", faults)
@@ -114,7 +114,7 @@ def print_summary(options: Options, seeds: list[Seed], real_seconds: float) -> N
 def prepare(options: Options) -> tuple[Sandbox, dict[Path, releases.Release]]:
     """Does what all seeds share. Raises OSError or CalledProcessError if the test cannot run."""
     if rows := guarantees.unmatched_rows():
-        raise OSError(f"{guarantees.PAGE} must have exactly one row that begins with '{rows[0].value}'")
+        raise OSError(f"{guarantees.PAGE} must have exactly one row that begins with '{rows[0].condition}'")
     if reason := missing_prerequisite():
         raise OSError(reason)
     library = None if options.real_clock else options.library or simulator.build()
@@ -149,7 +149,8 @@ def main() -> int:
     for number in SIGNALS:
         signal.signal(number, abort)
     if options.compare_with:
-        return comparison.compare(options, sandbox, known)
+        compare = allowances.compare if options.faults else comparison.compare
+        return compare(options, sandbox, known)
     started = time.monotonic()
     seeds = []
     with ThreadPoolExecutor(options.jobs) as pool:

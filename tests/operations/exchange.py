@@ -27,6 +27,8 @@ class Step(TypedDict):
     title: str
     figures: str
     findings: list[str]
+    # The names of the rows of guarantees.md that have allowed a loss.
+    allowed_rows: list[str]
 
 
 class Result(TypedDict):

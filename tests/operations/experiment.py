@@ -11,12 +11,17 @@ from .guarantees import AllowedDamage, Row
 from .interventions import Intervention, SlotMove
 from .ledger import Ledger, ShardLedger
 from .load import Write
-from .losses import EVERYSEC_SECONDS, Loss, group_awaits_administrator
+from .losses import (
+    EVERYSEC_SECONDS,
+    Loss,
+    group_awaits_administrator,
+    was_popped_without_append,
+)
 from .nodes import Node
 from .patient_clients import PatientClients
 from .promises import Promise, broken_promises
 from .propagation import Propagation
-from .recovery import recovery_limit
+from .recovery import recovery_limit, time_until_jobs_end
 from .scenario import Deployment
 from .waiting import Stuck, require
 
@@ -43,6 +48,14 @@ def _with_fencing_state(promise: Promise, deployment: Deployment) -> Promise:
 
     require(deployment.limit, obstacle)
     return replace(promise, sentinels=sentinels)
+
+
+def _repeat_failed_saves(deployment: Deployment) -> None:
+    """The manual has the administrator run BGSAVE after the repair of a disk. A replica's own retry can take minutes."""
+    for server in deployment.data_servers():
+        info = server.fields("INFO", "persistence", "replication")
+        if (info["role"], info["rdb_last_bgsave_status"], info["rdb_bgsave_in_progress"]) == ("slave", "err", "0"):
+            server.command("BGSAVE", "SCHEDULE")
 
 
 class Experiment:
@@ -189,6 +202,7 @@ class Experiment:
             if reason := (self._intervention and self._intervention.complete()) or self.ledger.lagging_server():
                 return reason
             try:
+                _repeat_failed_saves(deployment)
                 deployment.settle()
             except Stuck as error:
                 # A command to a server fails while that loads, or when a sentinel changes its role.
@@ -197,7 +211,9 @@ class Experiment:
 
         for node in self.nodes:
             node.disconnect()
-        require(self._recovery_limit(time.monotonic()), obstacle)
+        now = time.monotonic()
+        jobs = self._move.record.jobs if self._move else []
+        require(self._recovery_limit(now) + time_until_jobs_end(self.injector.history, jobs, now), obstacle)
         for node in deployment.data_servers():
             node.limit_snapshot_time(self._began)
         self._judge_losses()
@@ -213,13 +229,17 @@ class Experiment:
         load.set_shortest_pause(0)
         require(self._deployment.limit, self.ledger.read_back)
         lost = [(shard, mark) for shard in self.ledger.shards for mark in shard.marks if not shard.survives(mark)]
+        rejected = set()
         for clients in self._patient_clients:
             require(self._deployment.limit, clients.read_back)
             lost += [(clients.shard, write) for write in clients.lost_writes()]
+            rejected |= {write for write in clients.writes if write.position in clients.rejected}
         self._read_logs()
         load.allowing_row = self._allowing_row
         for shard, mark in lost:
             row = self._judge(shard, mark.server, mark.acknowledged)
+            if not row and mark in rejected and was_popped_without_append(self._promise, self.injector.history, mark):
+                row = Row.POP_WITHOUT_APPEND
             load.record_loss(str(mark), mark.server.address, mark.acknowledged, row)
         for client in self._propagation.clients.values():
             load.broken_promises += client.torn_writes()

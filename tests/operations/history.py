@@ -139,6 +139,14 @@ class Sync(NamedTuple):
     master: Node
 
 
+class MigrationJob(NamedTuple):
+    """An attempt at an atomic slot migration."""
+
+    start: float
+    source: Node
+    target: Node
+
+
 class Import(NamedTuple):
     """An atomic slot migration to a master that had a connected replica at its start and at its end."""
 

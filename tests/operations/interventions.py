@@ -10,7 +10,7 @@ from typing import Protocol
 from . import slot_migration
 from .cluster import PREFIXES, Cluster, Shard, is_master, read_view
 from .faults import Injector
-from .history import Fault, History, Import, Kind
+from .history import Fault, History, Import, Kind, MigrationJob
 from .losses import MoveRecord
 from .nodes import Node
 from .values import strings
@@ -120,7 +120,7 @@ class SlotMove:
             if own_entries[1].migrating:
                 # The target has restarted from a snapshot of the time when it owned the slot.
                 self._cluster.close_reopened_slots(target)
-            self.record.atomic_sources.append(source)
+            self.record.jobs.append(MigrationJob(time.monotonic(), source, target))
             self._import = (time.monotonic(), target) if _has_connected_replica(target) else None
             slot_migration.start_job(source, ids[target], [slot])
         return f"slot {slot} has not moved from {source} to {target}"
@@ -208,6 +208,10 @@ class ReplicaReset:
             return f"{node} has been reset again"
         # The node has slots if it was promoted just before the command, which it has then refused.
         if "master" not in own.flags or own.slots:
+            if unaware := next((it for it in self._shard.members if ids[node] not in read_view(it)), None):
+                # The handshake has timed out on one side. The manual has the administrator repeat the command.
+                node.command("CLUSTER", "MEET", *unaware.address)
+                return f"{unaware} does not know {node}"
             node.is_reset = False
             self._absence.close()
             return None

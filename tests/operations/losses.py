@@ -21,6 +21,7 @@ from .history import (
     Fault,
     History,
     Kind,
+    MigrationJob,
 )
 from .ledger import Mark, ShardLedger
 from .load import REPLY_SECONDS, Write
@@ -78,14 +79,22 @@ def group_awaits_administrator(promise: Promise, history: History, shard: ShardL
     return promise.has_durable_writes and any(map(blocks_election, masters))
 
 
+def was_popped_without_append(promise: Promise, history: History, delivery: Mark) -> bool:
+    """Judges an element that a blocked client has received, although its push was answered with MISCONF. Returns true if
+    the server has ended before its disk had room for the push."""
+    server, time = delivery.server, delivery.acknowledged
+    errors = history.faults_of(server, [Kind.FULL_DISK], delivery.sent, time)
+    has_ended = any(history.exits_of(server, delivery.sent, it.end + REPAIR_SECONDS) for it in errors)
+    return promise.durability == "everysec" and not promise.has_durable_writes and has_ended
+
+
 @dataclass
 class MoveRecord:
     """What a slot's move has done during an episode."""
 
     start: float = math.inf
     end: float = math.inf
-    # The masters that have been the source of an atomic move.
-    atomic_sources: list[Node] = field(default_factory=list)
+    jobs: list[MigrationJob] = field(default_factory=list)
     # The masters that its commands have changed, each with the time.
     steps: list[tuple[Node | None, float]] = field(default_factory=list)
     # The keys of a MIGRATE that has failed, which the target may have stored nevertheless.
@@ -106,7 +115,7 @@ class MoveRecord:
             if any(node in shard.nodes for node, _ in self.steps):
                 writes += [(it.server, it.acknowledged) for it in shard.marks if self.start <= it.sent <= self.end]
         for shard in shards:
-            if server in shard.nodes and any(node in shard.nodes for node in self.atomic_sources):
+            if server in shard.nodes and any(job.source in shard.nodes for job in self.jobs):
                 # Until the handover, an atomic move changes nothing on the source that a write of a client depends on.
                 writes[1:] = [(node, time) for node, time in writes[1:] if node not in shard.nodes or time < self.start]
         rows = (judge(shard, node, time) for node, time in writes for shard in shards if node in shard.nodes)
@@ -181,12 +190,22 @@ class Loss:
         return len(shard.nodes) > 1 and is_early and not any(map(shard.survives, since_start))
 
     def _power_cut_before_fsync(self) -> float:
-        """Returns when the server lost power while the write awaited its fsync, or 0. Until then, a later write proves
-        nothing about this one, because it may have survived in the next INCR file."""
+        """Returns when the server lost power while the write awaited its fsync, or after that fsync had failed, or 0.
+        Until then, a later write proves nothing about this one, because it may have survived in the next INCR file."""
         for ending in self._history.exits_of(self._server, self._time, math.inf) if self._server else ():
+            if ending.reveals_failed_fsync and self._has_failed_to_fsync(ending.node):
+                return ending.time
             if ending.kind is Kind.POWER_CUT and self._promise.durability == "everysec":
                 return ending.time if self._why_disk_lacks(ending, self._time) else 0
         return 0
+
+    def _has_failed_to_fsync(self, node: Node) -> bool:
+        """Returns true if the first fsync after the write may have failed."""
+        if self._promise.durability != "everysec":
+            return False
+        delays = self._history.faults_of(node, (Kind.SLOW_FSYNC, Kind.HUNG_FSYNC), self._time, self._time + EVERYSEC_SECONDS)
+        end = max([self._time, *(it.end for it in delays)]) + EVERYSEC_SECONDS
+        return bool(self._history.faults_of(node, [Kind.FAILING_FSYNC], self._time, end))
 
     def _held_since(self, node: Node) -> float:
         """Returns the first time at which the server is known to have had the write."""
@@ -283,6 +302,8 @@ class Loss:
             return None
         if not self._has_failed(master, replica, last_as_replica, first_as_master):
             return None
+        if self._has_announced_its_stop(master, replica, last_as_replica, first_as_master):
+            return None
         if not delivery.was_prevented(history, self._shard, master, replica, self._time, last_as_replica, first_as_master):
             return None
         return Row.CLUSTER_MASTER_FAILS if self._promise.is_cluster else Row.SENTINEL_MASTER_FAILS
@@ -299,6 +320,25 @@ class Loss:
             if not self._promise.is_cluster and fault.may_disturb(0, first_as_master) and last_as_replica <= deadline:
                 return True
         return False
+
+    def _has_announced_its_stop(self, master: Node, replica: Node, last_as_replica: float, first_as_master: float) -> bool:
+        """Returns true if the master has stopped cleanly before the promotion, and no fault has kept its last offset from
+        the sentinels or the voters. They must then wait for the master."""
+        history = self._history
+        endings = history.exits_of(master, self._time, last_as_replica)
+        if self._promise.is_mixed or [it.kind for it in endings] != [Kind.STOP]:
+            return False
+        start = endings[0].time - self._promise.timeout
+        if any(start <= time <= first_as_master for time in history.requested_failovers):
+            return False
+
+        def concerns_only_the_shard(fault: Fault) -> bool:
+            if fault.kind is Kind.STOP and list(fault.nodes) == [master]:
+                return True
+            ends = (*fault.nodes, *fault.peers)
+            return all(node in self._shard.nodes for node in ends) if fault.peers else list(ends) == [replica]
+
+        return all(concerns_only_the_shard(it) for it in history.faults if it.may_disturb(start, first_as_master))
 
     def _could_not_announce_itself(self, winner: Node, last_as_replica: float, first_as_master: float) -> bool:
         """Returns true if one fault has cut off the winner of an election from its promotion until the write. A winner

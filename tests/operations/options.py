@@ -91,8 +91,8 @@ def parse(description: str | None) -> Options:
     planning = (options.shape, options.migrations, options.maintenance, options.durable, options.lease, options.seconds)
     if options.faults and (any(planning) or options.mode != "cluster"):
         parser.error("--faults excludes --mode, --shape, --migrations, --maintenance, --durable, --lease and --seconds")
-    others = (*planning, options.faults, options.upgrade_from, options.real_clock, options.mode != "cluster")
-    if (options.compare_with or options.scene) and any(others):
+    others = (*planning, options.upgrade_from, options.real_clock, options.mode != "cluster")
+    if ((options.compare_with or options.scene) and any(others)) or (options.scene and options.faults):
         parser.error("--compare-with and --scene exclude the options that choose other plans, and --real-clock")
     if options.compare_with and (options.count < FEWEST_RUNS or options.twice):
         parser.error(f"--compare-with needs a --count of at least {FEWEST_RUNS}, and excludes --twice")

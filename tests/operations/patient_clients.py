@@ -33,6 +33,8 @@ class PatientClients:
     def __init__(self, fleet: Fleet, shard: ShardLedger) -> None:
         # The acknowledged writes. The position of each is its number.
         self.writes: list[Mark] = []
+        # The numbers whose push has received an error. A blocked client may have received such a number nevertheless.
+        self.rejected: set[int] = set()
         self.shard = shard
         journal, self._client = next(iter(shard.clients.items()))
         self._key = f"{journal}:patient"
@@ -112,17 +114,15 @@ class PatientClients:
                 raise ConnectionResetError("no packet tells a waiting client of a power cut")
             for connection in with_reply(list(numbers), CONNECT_SECONDS):
                 number = numbers.pop(connection)
-                if self._is_acknowledged(connection, [queue, str(number)] if connection is blocked else None):
+                try:
+                    (reply,) = connection.receive(1)
+                except OSError:
+                    # The server may close one client, and still answer the others.
+                    continue
+                if reply == [queue, str(number)] if connection is blocked else not is_error(reply):
                     self.writes.append(Mark(sent, time.monotonic(), server, self._key, number))
-
-    @staticmethod
-    def _is_acknowledged(connection: Connection, expected: list[str] | None) -> bool:
-        try:
-            (reply,) = connection.receive(1)
-        except OSError:
-            # The server may close one client, and still answer the others.
-            return False
-        return reply == expected if expected else not is_error(reply)
+                elif connection is pusher:
+                    self.rejected.add(number)
 
     def _close(self) -> None:
         for connection in self._connections:

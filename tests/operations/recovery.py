@@ -3,7 +3,14 @@
 import itertools
 from collections.abc import Sequence
 
-from .history import DISK_KINDS, PARTITION_KINDS, REPLICATION_TIMEOUT, History, Kind
+from .history import (
+    DISK_KINDS,
+    PARTITION_KINDS,
+    REPLICATION_TIMEOUT,
+    History,
+    Kind,
+    MigrationJob,
+)
 from .nodes import Node
 from .promises import Promise
 
@@ -21,6 +28,13 @@ def recovery_limit(promise: Promise, history: History, shards: Sequence[Sequence
     if promise.failover_timeout:
         limit += RECONFIGURATION_SECONDS + _time_until_sentinels_act(promise, history, shards[0], now)
     return limit
+
+
+def time_until_jobs_end(history: History, jobs: Sequence[MigrationJob], now: float) -> float:
+    """An atomic slot migration whose connection a firewall has forgotten ends after `repl-timeout`. Writes continue."""
+    forgotten = (it for it in history.faults if it.kind is Kind.FORGET)
+    ends = [it.effects_end for it in forgotten for job in jobs if job.start <= it.start and it.is_between(job.source, job.target)]
+    return max([now, *ends]) - now
 
 
 def _time_until_links_work(history: History, shards: Sequence[Sequence[Node]], now: float) -> float:

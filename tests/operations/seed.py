@@ -57,11 +57,18 @@ def _play(request: Request, root: Path, result: Result) -> None:
                 texts = [str(finding) for finding in findings]
                 for text in texts:
                     fleet.log(f"FAILED: {text}")
-                step = Step(number=number, kind=action.kind, title=str(action), figures=outcome.figures(), findings=texts)
+                rows = [row.name for audit in outcome.audits.values() for row in audit.allowed]
+                rows += [outcome.damage.name] if outcome.damage else []
+                allowed_losses.update(rows)
+                step = Step(
+                    number=number,
+                    kind=action.kind,
+                    title=str(action),
+                    figures=outcome.figures(),
+                    findings=texts,
+                    allowed_rows=sorted(set(rows)),
+                )
                 result["steps"].append(step)
-                allowed_losses.update(row.name for audit in outcome.audits.values() for row in audit.allowed)
-                if outcome.damage:
-                    allowed_losses[outcome.damage.name] += 1
                 if outcome.damage or any(finding.is_fatal for finding in findings):
                     break
 

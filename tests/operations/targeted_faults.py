@@ -180,6 +180,15 @@ class TargetedEpisode(Episode):
             with self._injector.active(Fault(Kind.STOP, [master])):
                 self._await_successor(replicas)
 
+    def stop_beside_cut_off_replicas(self, master: Node, replicas: Sequence[Node]) -> None:
+        """The master gives up its wait for the replicas. None of them may replace it, although it stays away."""
+        with ExitStack() as stopped:
+            with self._injector.active(Fault(Kind.PARTITION, [master], replicas)):
+                self._ledger.burst()
+                time.sleep(self._rng.uniform(0.2, 0.6))
+                stopped.enter_context(self._injector.active(Fault(Kind.STOP, [master])))
+            self._await_successor(replicas)
+
     def disturb_handover(self, master: Node, replicas: Sequence[Node]) -> None:
         """A server is silent during a planned failover, but for less than the failure timeout."""
         seconds = self._rng.uniform(0.25, 0.6) * self._settings.promise.timeout
@@ -245,7 +254,7 @@ def trials_for(promise: Promise, *, has_replicas: bool, turn: int) -> list[Trial
         own = [episode.stall_master if promise.is_cluster and turn % 3 < 2 else episode.fail_over_and_back]
         own += [episode.disturb_handover] * (not promise.is_cluster)
         others = [episode.stop_beside_lagging_replicas, episode.restart_cut_off_master, episode.cut_off_master]
-        others += [episode.stop_beside_lagging_replicas, episode.crash_beside_disturbed_replicas, *of_files]
+        others += [episode.stop_beside_cut_off_replicas, episode.crash_beside_disturbed_replicas, *of_files]
         if promise.is_cluster:
             own.append(episode.cut_off_winner if turn % 4 < 3 else episode.cut_off_master_at_its_handover)
     return [*own, *of_restarts, others[turn % len(others)]]

@@ -58,9 +58,9 @@ class Outcome:
             resurrected = sum(len(audit.resurrected) for audit in audits)
             parts.append(f"of {sum(audit.checked for audit in audits)} keys {lost} lost, {resurrected} came back")
             rows = [row for audit in audits for row in audit.allowed]
-            parts += [f"{rows.count(row)} more differ as allowed by '{row.value}'" for row in dict.fromkeys(rows)]
+            parts += [f"{rows.count(row)} more differ as allowed by {row}" for row in dict.fromkeys(rows)]
         if self.damage:
-            parts.append(f"an administrator is needed, as allowed by '{self.damage.value}'")
+            parts.append(f"an administrator is needed, as allowed by {self.damage}")
         if self.answers.checked:
             parts.append(f"of {self.answers.checked} search answers {len(self.answers.wrong)} wrong")
         return "; ".join(parts)
