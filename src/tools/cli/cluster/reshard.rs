@@ -123,7 +123,7 @@ impl Cluster<'_> {
             let slots: Vec<Slot> = same_source.iter().map(|(_, slot)| *slot).collect();
             self.transfer_slots(same_source[0].0, target, &slots, Progress::Keys, &stop)?;
         }
-        Ok(0)
+        self.save_and_exit_if_stopped(&stop).map(|()| 0)
     }
 
     fn count_to_move(&self) -> Result<usize, CliError> {
@@ -253,7 +253,7 @@ impl Cluster<'_> {
             }
             output::line("");
         }
-        Ok(0)
+        self.save_and_exit_if_stopped(&stop).map(|()| 0)
     }
 
     /// Returns the `count` lowest slots of the master `at`, each paired with `at`.

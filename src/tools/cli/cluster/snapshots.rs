@@ -20,39 +20,53 @@ use crate::cli::CliError;
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Why a target has not saved the moved keys.
+enum Unsaved {
+    /// The user may not run a command, or the command is renamed.
+    Refused(String),
+    Failed(String),
+}
+
+impl From<String> for Unsaved {
+    fn from(error: String) -> Unsaved {
+        let is_refusal = error.starts_with("NOPERM") || error.contains("unknown command");
+        if is_refusal { Unsaved::Refused(error) } else { Unsaved::Failed(error) }
+    }
+}
+
 impl Cluster<'_> {
-    /// Saves each master that has received keys and relies on save points. Fails if a snapshot has failed. A master
-    /// that refuses the commands only causes a warning, because a script would answer a failure by moving more slots.
+    /// Saves each master that has received keys and relies on save points. Prints each failure. A refusal only causes a
+    /// warning, because it would make every resharding of such a cluster fail.
     pub fn save_targets(&mut self) -> Result<(), CliError> {
-        let mut failed = Vec::new();
+        let mut result = Ok(());
         for at in std::mem::take(&mut self.unsaved_targets) {
             let node = &mut self.nodes[at];
-            let saved = if node.client.is_open() { node.save_if_needed() } else { Err("no connection".to_owned()) };
-            match saved {
-                Ok(true) => {}
-                Ok(false) => failed.push(node.addr.clone()),
-                Err(why) => output::warn(format!(
+            match node.save_if_needed() {
+                Ok(()) => {}
+                Err(Unsaved::Refused(why)) => output::warn(format!(
                     "*** WARNING: It is unknown whether {} has saved the moved keys ({why}). Run BGSAVE there, unless it \
                      has an AOF or is a cache.",
                     node.addr
                 )),
+                Err(Unsaved::Failed(why)) => {
+                    result = Err(output::fatal(format!(
+                        "[ERR] {} may not have saved the moved keys ({why}). Read its log, and run BGSAVE there if it \
+                         has no AOF. Run --cluster check before you move more slots.",
+                        node.addr
+                    )));
+                }
             }
         }
-        if failed.is_empty() {
-            return Ok(());
-        }
-        Err(CliError::new(format!(
-            "[ERR] The keys have moved, but the snapshot has failed on {}. Do not repeat the move. Remove the cause that \
-             the server's log names, and run BGSAVE there.",
-            failed.join(", ")
-        )))
+        result
     }
 
     /// If the user has pressed Ctrl-C, saves the keys that have moved so far, and terminates the program.
     pub fn exit_if_stopped(&mut self, stop: &StopRequest) -> Result<(), CliError> {
-        if !stop.is_pending() {
-            return Ok(());
-        }
+        if stop.is_pending() { self.save_and_exit_if_stopped(stop) } else { Ok(()) }
+    }
+
+    /// Saves the moved keys. Then terminates the program if the user has pressed Ctrl-C, even during the snapshots.
+    pub fn save_and_exit_if_stopped(&mut self, stop: &StopRequest) -> Result<(), CliError> {
         self.save_targets()?;
         stop.exit_if_pending()
     }
@@ -63,35 +77,40 @@ impl Node {
         Ok(Info::parse(self.call_for_string(&["INFO"])?.as_bytes()))
     }
 
-    /// Returns false if the node needed a snapshot, and that has failed.
-    fn save_if_needed(&mut self) -> Result<bool, String> {
+    fn save_if_needed(&mut self) -> Result<(), Unsaved> {
+        let failed = |why: &str| Err(Unsaved::Failed(why.to_owned()));
+        // A node that has not answered during the move would cost another timeout.
+        if !self.client.is_open() {
+            return failed("the connection is lost");
+        }
         let before = self.default_info()?;
         if before.is("aof_enabled", "1") || before.is("rdb_changes_since_last_save", "0") {
-            return Ok(true);
+            return Ok(());
         }
         let save_points = self.call(&["CONFIG", "GET", "save"])?;
         if save_points.elements().get(1).is_some_and(|points| points.text() == Some(b"")) {
-            return Ok(true);
+            return Ok(());
         }
         output::step(format!(">>> Saving the moved keys on {}, which has no AOF", self.addr));
         let deadline = Instant::now() + SNAPSHOT_WAIT;
         let pause = || {
             thread::sleep(POLL_INTERVAL);
-            if Instant::now() < deadline { Ok(()) } else { Err("a child process is still running".to_owned()) }
+            if Instant::now() < deadline { Ok(()) } else { failed("a child process is still running") }
         };
         // A snapshot that is already running may have begun before the last key arrived.
         while let Err(why) = self.call(&["BGSAVE"]) {
             if !why.contains("in progress") && !why.contains("child process") {
-                return if why.starts_with("NOPERM") || why.contains("unknown command") { Err(why) } else { Ok(false) };
+                return Err(why.into());
             }
             pause()?;
         }
         loop {
-            let now = self.default_info()?;
-            if !now.is("rdb_bgsave_in_progress", "1") {
-                return Ok(now.text("run_id") == before.text("run_id") && now.is("rdb_last_bgsave_status", "ok"));
+            match self.default_info()? {
+                now if now.text("run_id") != before.text("run_id") => return failed("the server has restarted"),
+                now if now.is("rdb_bgsave_in_progress", "1") => pause()?,
+                now if now.is("rdb_last_bgsave_status", "ok") => return Ok(()),
+                _ => return failed("the snapshot has failed"),
             }
-            pause()?;
         }
     }
 }
