@@ -302,7 +302,7 @@ class Loss:
             return None
         if not self._has_failed(master, replica, last_as_replica, first_as_master):
             return None
-        if self._has_announced_its_stop(master, replica, last_as_replica, first_as_master):
+        if self._has_announced_its_stop(master, last_as_replica, first_as_master):
             return None
         if not delivery.was_prevented(history, self._shard, master, replica, self._time, last_as_replica, first_as_master):
             return None
@@ -321,7 +321,7 @@ class Loss:
                 return True
         return False
 
-    def _has_announced_its_stop(self, master: Node, replica: Node, last_as_replica: float, first_as_master: float) -> bool:
+    def _has_announced_its_stop(self, master: Node, last_as_replica: float, first_as_master: float) -> bool:
         """Returns true if the master has stopped cleanly before the promotion, and no fault has kept its last offset from
         the sentinels or the voters. They must then wait for the master."""
         history = self._history
@@ -336,7 +336,8 @@ class Loss:
             if fault.kind is Kind.STOP and list(fault.nodes) == [master]:
                 return True
             ends = (*fault.nodes, *fault.peers)
-            return all(node in self._shard.nodes for node in ends) if fault.peers else list(ends) == [replica]
+            # A master that stalls may be replaced before it stops.
+            return all(node in self._shard.nodes for node in ends) and (bool(fault.peers) or master not in ends)
 
         return all(concerns_only_the_shard(it) for it in history.faults if it.may_disturb(start, first_as_master))
 

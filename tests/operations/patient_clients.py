@@ -11,7 +11,7 @@ import time
 from .history import POWER_KINDS, Fault
 from .ledger import Mark, ShardLedger
 from .nodes import Fleet, Node
-from .resp import Connection, ReplyError, is_error, with_reply
+from .resp import ERROR_PREFIX, Connection, ReplyError, is_error, with_reply
 from .values import strings
 
 # Shorter than the time after which an idle connection is replaced.
@@ -33,7 +33,7 @@ class PatientClients:
     def __init__(self, fleet: Fleet, shard: ShardLedger) -> None:
         # The acknowledged writes. The position of each is its number.
         self.writes: list[Mark] = []
-        # The numbers whose push has received an error. A blocked client may have received such a number nevertheless.
+        # The numbers whose push has received MISCONF. A blocked client may have received such a number nevertheless.
         self.rejected: set[int] = set()
         self.shard = shard
         journal, self._client = next(iter(shard.clients.items()))
@@ -121,7 +121,7 @@ class PatientClients:
                     continue
                 if reply == [queue, str(number)] if connection is blocked else not is_error(reply):
                     self.writes.append(Mark(sent, time.monotonic(), server, self._key, number))
-                elif connection is pusher:
+                elif connection is pusher and str(reply).startswith(f"{ERROR_PREFIX}MISCONF"):
                     self.rejected.add(number)
 
     def _close(self) -> None:
