@@ -94,6 +94,12 @@ impl SlotRecords {
         origin.flat_map(|(_, slots)| slots.iter()).filter(is_lost).collect()
     }
 
+    /// Records that the AOF has imported a key into this slot. The slot's keys are then not the base file's outdated
+    /// copy: they belong to a move back to this node, which nodes.conf may have lost in a power failure.
+    pub(crate) fn on_replayed_import(&mut self, slot: Slot) {
+        self.origin.iter_mut().for_each(|(_, slots)| slots.remove(slot));
+    }
+
     /// Returns true if this node's shard has received no slot since it saved the loaded snapshot.
     pub(super) fn snapshot_covers_shard(&self, core: &Cluster) -> bool {
         let mut received = core.owners().slots_of(core.shard_master());
@@ -172,19 +178,10 @@ impl SlotRecords {
     }
 }
 
-/// Returns the slots that this master has lost since the snapshot that it has loaded, if there are any.
-pub(crate) fn lost_since_snapshot(srv: &Server) -> Option<SlotSet> {
-    Some(srv.replication.slot_records.lost_since_snapshot(&srv.cluster.as_ref()?.core)).filter(|lost| !lost.is_empty())
-}
-
-/// Called before the AOF writes to one of the [`lost_since_snapshot`]. If that slot is empty, the keys that follow are
-/// not the snapshot's outdated copy. They may belong to a move back to this node that nodes.conf does not record yet.
-pub(crate) fn before_replayed_write(srv: &mut Server, slot: Slot) {
-    if let Some((_, slots)) = &mut srv.replication.slot_records.origin
-        && srv.ks.count_in_slot(slot) == 0
-    {
-        slots.remove(slot);
-    }
+/// Returns true if this master has loaded keys of slots that it has given away since. It may delete those keys.
+pub(crate) fn has_keys_of_moved_slots(srv: &Server) -> bool {
+    let lost = srv.cluster.as_ref().map(|node| srv.replication.slot_records.lost_since_snapshot(&node.core));
+    lost.is_some_and(|lost| lost.intersects(&filled_slots(&srv.ks)))
 }
 
 /// Returns the value of [`ORIGIN_FIELD`] for a new snapshot, if this node's shard has slots.

@@ -86,6 +86,9 @@ impl Server {
             _ if !self.config.appendonly => self.continue_without_aof(&snapshot, &facts, &freshness),
             _ => {}
         }
+        if slot_records::has_keys_of_moved_slots(self) {
+            self.keep_loaded_files(&snapshot);
+        }
         if self.config.appendonly {
             self.open_aof(checksums)?;
             if self.persistence.source == DataSource::Snapshot {
@@ -96,15 +99,19 @@ impl Server {
         if self.persistence.source == DataSource::Snapshot && self.persistence.is_load_incomplete {
             origin::disown(&snapshot);
         }
-        if self.persistence.source == DataSource::Snapshot
-            && let Some(lost) = slot_records::lost_since_snapshot(self)
-            && lost.iter().any(|slot| self.ks.count_in_slot(slot) > 0)
-        {
-            let why = "this node may delete its keys of slots that another node now owns";
-            kept::keep_snapshot(&snapshot, why, self.config.main_port());
-        }
         self.persistence.aof.list_kept_copies(&self.config);
         Ok(())
+    }
+
+    /// Keeps the files with the keys of slots that have moved away, in case their new owner has lost them. Call this
+    /// before `open_aof`, which then leaves the linked INCR file as it is and begins another one.
+    fn keep_loaded_files(&self, snapshot: &Path) {
+        let why = "this node may delete its keys of slots that another node now owns";
+        if self.persistence.source.is_aof() {
+            self.persistence.aof.keep_files(&self.config, why);
+        } else {
+            kept::keep_loaded_snapshot(snapshot, why, self.config.main_port());
+        }
     }
 
     /// Repeats the CONFIG SET that had enabled the AOF. Otherwise every later start would load the same, stale AOF.

@@ -29,5 +29,8 @@ pub fn restore_advice(kind: KeptKind, copy: &Path, address: &str) -> String {
             "redis-server --recover {copy} --until end --output kept.rdb && redis-cli {address} --restore-from kept.rdb"
         ),
     };
-    format!("delete it if you do not need it, or add its missing keys with: {commands}")
+    format!(
+        "delete it if you do not need it. To restore the keys that the server lacks, including those that clients have \
+         deleted on purpose, run: {commands}"
+    )
 }

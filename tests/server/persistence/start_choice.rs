@@ -138,7 +138,7 @@ fn advice_of_the_log_and_the_doctor_restores_the_keys() {
     let doctor = Command::new(program("redis-stat")).args(["doctor", "-p", &server.port.to_string()]).output().unwrap();
     let doctor = String::from_utf8(doctor.stdout).unwrap().split_whitespace().collect::<Vec<_>>().join(" ");
     let (log, work) = (server.log(), TempDir::new());
-    for (_, commands) in log.lines().filter_map(|line| line.split_once("add its missing keys with: ")) {
+    for (_, commands) in log.lines().filter_map(|line| line.split_once("deleted on purpose, run: ")) {
         assert!(doctor.contains(commands), "{doctor}");
         let path = format!("{}:/usr/bin:/bin", binary().parent().unwrap().display());
         let output = Command::new("sh").args(["-c", commands]).env("PATH", path).current_dir(work.path()).output();

@@ -1,4 +1,4 @@
-//! Kept copies: snapshots and AOFs that the server had to replace, although they may have data that it has not loaded.
+//! Kept copies: snapshots and AOFs that may have data which the server has not loaded, or is about to delete.
 //!
 //! A copy is named after its original, with the suffix `.kept-N`. It consists of hard links where possible. The copy of
 //! an AOF is a directory with a complete AOF.
@@ -15,9 +15,8 @@ use std::path::{Path, PathBuf};
 use redstart_base::errors::reason;
 use redstart_base::progress::human;
 use redstart_os::sys::bio::{Bio, JobKind};
-use redstart_os::sys::data_files;
-use redstart_os::sys::files;
 use redstart_os::sys::log::{Level, log_raw};
+use redstart_os::sys::{data_files, files, fsync};
 use redstart_store::aof::kept::{KeptKind, restore_advice};
 use redstart_store::aof::manifest::{Manifest, manifest_name};
 use redstart_store::config::Config;
@@ -72,8 +71,20 @@ fn describe(kind: KeptKind, original: &Path, why: &str, port: u16, kept: io::Res
     }
 }
 
-/// Keeps a copy of the snapshot, and logs where it is. A child process may call this.
+/// Keeps a snapshot that the server no longer needs under its name, and logs where it is. A child process may call this.
 pub(in crate::persistence) fn keep_snapshot(snapshot: &Path, why: &str, port: u16) {
+    link_snapshot(snapshot, why, port, |slot| fs::rename(snapshot, slot));
+}
+
+/// Like `keep_snapshot`, for a snapshot that the next start must still find.
+pub(in crate::persistence) fn keep_loaded_snapshot(snapshot: &Path, why: &str, port: u16) {
+    link_snapshot(snapshot, why, port, |slot| {
+        let copied = data_files::copy(snapshot, slot).and_then(|copy| fsync::all(&copy));
+        copied.inspect_err(|_| _ = fs::remove_file(slot))
+    });
+}
+
+fn link_snapshot(snapshot: &Path, why: &str, port: u16, without_link: impl FnOnce(&Path) -> io::Result<()>) {
     // Replacing a symbolic link leaves its target unchanged.
     if !snapshot.symlink_metadata().is_ok_and(|file| file.is_file() && file.len() > 0) {
         return;
@@ -85,7 +96,7 @@ pub(in crate::persistence) fn keep_snapshot(snapshot: &Path, why: &str, port: u1
     let mut log = Vec::new();
     let kept = free_slot(&slots, &mut log).and_then(|slot| {
         // Linux refuses a link to another user's file, and some file systems have no links.
-        fs::hard_link(snapshot, slot).or_else(|_| fs::rename(snapshot, slot))?;
+        fs::hard_link(snapshot, slot).or_else(|_| without_link(slot))?;
         log.extend(sync_path(files::parent_dir(slot)).err());
         Ok(slot)
     });
@@ -181,6 +192,13 @@ impl KeptCopies {
 }
 
 impl Aof {
+    /// Keeps a copy of the AOF's files at startup, and logs where it is.
+    pub(in crate::persistence) fn keep_files(&self, config: &Config, why: &str) {
+        if let Some(stored) = StoredAof::read(&self.dir, &config.appendfilename) {
+            stored.keep(why, config.main_port()).iter().for_each(|line| log::warn!("{line}"));
+        }
+    }
+
     /// Finds the copies. Call this after anything that may have made one, which can be another process.
     pub(crate) fn list_kept_copies(&mut self, config: &Config) {
         let snapshots = snapshot_slots(&self.configured.snapshot).into_iter().map(|path| (KeptKind::Snapshot, path));

@@ -228,13 +228,8 @@ impl Aof {
 
     /// Marks the AOF's files as obsolete at startup, because a snapshot has been loaded instead. Keeps a copy of any data.
     pub(in crate::persistence) fn retire_files(&mut self, bio: &Bio, config: &Config, now: i64) {
-        if let Some(stored) = StoredAof::read(&self.dir, &config.appendfilename)
-            .filter(|_| !self.file_paths().is_empty() && !self.has_never_held_data())
-        {
-            stored
-                .keep("a newer snapshot is loaded instead", config.main_port())
-                .iter()
-                .for_each(|it| log::warn!("{it}"));
+        if !self.file_paths().is_empty() && !self.has_never_held_data() {
+            self.keep_files(config, "a newer snapshot is loaded instead");
         }
         self.keep_generation(bio, config, now);
         self.journal.mark_superseded();

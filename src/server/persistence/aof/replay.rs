@@ -10,7 +10,7 @@
 
 use redstart_base::num;
 use redstart_base::resp::{Argv, Proto, ReplyBuf};
-use redstart_base::slots::{Slot, SlotSet};
+use redstart_base::slots::Slot;
 use redstart_os::sys::clock::monotonic_ns;
 use redstart_os::sys::log::user_data;
 use redstart_store::aof::Commands;
@@ -39,8 +39,6 @@ pub(super) struct Replay {
     serve_every: u64,
     serve_at: u64,
     serve_at_ns: u64,
-    /// The slots that this cluster master has lost since the AOF's base file was written.
-    lost_slots: Option<SlotSet>,
     /// Number of commands that returned an error.
     errors: u64,
     /// The beginnings of the error replies that do not count as errors.
@@ -73,7 +71,6 @@ impl Replay {
             serve_every,
             serve_at: begin + serve_every,
             serve_at_ns: monotonic_ns() + SERVE_EVERY_NS,
-            lost_slots: slot_records::lost_since_snapshot(srv),
             errors: 0,
             ignored_errors: &[],
         }
@@ -149,11 +146,8 @@ impl Replay {
             }
             return Err("not a write command".to_owned());
         }
-        if let Some(lost) = &self.lost_slots
-            && let Some(slot) = extract_keys(spec, args).first().map(|(at, _)| Slot::of(args.get(*at)))
-            && lost.has(slot)
-        {
-            slot_records::before_replayed_write(srv, slot);
+        if spec.name == "restore-asking" {
+            srv.replication.slot_records.on_replayed_import(Slot::of(args.get(1)));
         }
         let caller = Caller { db: self.db, origin: Origin::Aof, ..Caller::default() };
         srv.replay(command_id, args, &caller, &mut self.reply, &mut self.fx);

@@ -197,6 +197,19 @@ fn reshard_first_slot(cluster: &Cluster) -> String {
     format!("--cluster reshard {entry} --cluster-from {from} --cluster-to {to} --cluster-slots 1 --cluster-yes")
 }
 
+/// Gives the first master a base file that lists its slots.
+fn rewrite_first_aof(cluster: &Cluster) {
+    cluster[0].run("BGREWRITEAOF");
+    cluster.wait("the rewrite ends", || {
+        let info = cluster[0].text("INFO persistence");
+        info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
+    });
+}
+
+fn wait_until_first_master_is_empty(cluster: &Cluster) {
+    cluster.wait("the source deletes its copy", || cluster[0].text("INFO keyspace").trim() == "# Keyspace");
+}
+
 #[test]
 fn reshard_saves_a_target_that_relies_on_save_points() {
     for method in ["--cluster-use-atomic-slot-migration", "--cluster-key-by-key"] {
@@ -242,16 +255,12 @@ fn reshard_fails_if_the_snapshot_fails_and_warns_if_it_is_refused() {
 fn former_owner_keeps_returned_keys_although_nodes_conf_lacks_the_import() {
     let mut cluster = form_with(2, 0, LONG_TIMEOUT, "--appendonly yes --appendfsync always");
     cluster[0].ok("SET {06S} old");
-    cluster[0].run("BGREWRITEAOF");
-    cluster.wait("the base file lists the slot", || {
-        let info = cluster[0].text("INFO persistence");
-        info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
-    });
+    rewrite_first_aof(&cluster);
     cli(&format!("{} --cluster-key-by-key", reshard_first_slot(&cluster)));
     cluster[0].ok("CLUSTER SAVECONFIG");
     let path = cluster[0].dir().join("nodes.conf");
     let before_import = std::fs::read(&path).unwrap();
-    cluster[1].ok("SET {06S} new");
+    cluster[1].ok("SET {06S} new EX 3600");
     open_slot(0, &cluster[1], &cluster[0]);
     migrate("{06S}", &cluster[1], &cluster[0]);
     cluster[0].kill();
@@ -274,7 +283,26 @@ fn source_keeps_its_old_snapshot_before_it_deletes_the_moved_keys() {
     cluster[0].ok("CLUSTER SAVECONFIG");
     cluster[0].kill();
     cluster[0].start();
-    cluster.wait("the source deletes its copy", || cluster[0].text("INFO keyspace").trim() == "# Keyspace");
+    wait_until_first_master_is_empty(&cluster);
     cluster[0].ok("SAVE");
     assert_eq!(std::fs::read(cluster[0].dir().join("dump.rdb.kept-1")).unwrap(), snapshot);
+}
+
+/// A power cut can remove the move from the source's AOF, although nodes.conf has it.
+#[test]
+fn source_keeps_its_aof_before_it_deletes_the_moved_keys() {
+    let mut cluster = form_with(2, 0, LONG_TIMEOUT, "--appendonly yes --appendfsync always --aof-checksum no");
+    rewrite_first_aof(&cluster);
+    cluster[0].ok("SET {06S} v");
+    let incr_file = cluster[0].last_incr_file();
+    let before_move = std::fs::read(&incr_file).unwrap();
+    cli(&format!("{} --cluster-key-by-key", reshard_first_slot(&cluster)));
+    cluster[0].ok("CLUSTER SAVECONFIG");
+    cluster[0].kill();
+    std::fs::write(&incr_file, &before_move).unwrap();
+
+    cluster[0].start();
+    wait_until_first_master_is_empty(&cluster);
+    let copy = cluster[0].dir().join("appendonlydir.appendonly.aof.kept-1").join(incr_file.file_name().unwrap());
+    assert_eq!(std::fs::read(copy).unwrap(), before_move);
 }
