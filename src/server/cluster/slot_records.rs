@@ -21,6 +21,7 @@ use redstart_coordination::cluster::slot_migration::{JobName, Outcome, State};
 use redstart_coordination::cluster::{Cluster, MYSELF, NodeId, Slot, SlotSet};
 use redstart_store::call::effects::{PropagationBuffer, Replicate, Targets};
 use redstart_store::call::{Args, Call, CmdError, CmdResult, DbId};
+use redstart_store::config::AppendFsync;
 use redstart_store::keyspace::{Removal, discard, event};
 use redstart_store::rdb::{ORIGIN_FIELD, SLOT_IMPORT_FIELD};
 
@@ -92,12 +93,6 @@ impl SlotRecords {
         let is_lost =
             |slot: &Slot| owners.of(*slot).is_some_and(|owner| owner != MYSELF) && !owners.importing.contains_key(slot);
         origin.flat_map(|(_, slots)| slots.iter()).filter(is_lost).collect()
-    }
-
-    /// Records that the AOF has imported a key into this slot. The slot's keys are then not the base file's outdated
-    /// copy: they belong to a move back to this node, which nodes.conf may have lost in a power failure.
-    pub(crate) fn on_replayed_import(&mut self, slot: Slot) {
-        self.origin.iter_mut().for_each(|(_, slots)| slots.remove(slot));
     }
 
     /// Returns true if this node's shard has received no slot since it saved the loaded snapshot.
@@ -175,6 +170,15 @@ impl SlotRecords {
             }
             !record.slots.is_empty()
         });
+    }
+}
+
+/// Called when the AOF imports a key. With `appendfsync always`, the AOF also has the deletions of any later move, so the
+/// keys that remain in this slot are not outdated. They belong to a move back to this node that nodes.conf has lost in a
+/// power failure. With `min-replicas-to-ack`, no slot moves key by key.
+pub(crate) fn on_replayed_import(srv: &mut Server, key: &[u8]) {
+    if srv.config.appendfsync == AppendFsync::Always && srv.config.min_replicas_to_ack == 0 {
+        srv.replication.slot_records.origin.iter_mut().for_each(|(_, slots)| slots.remove(Slot::of(key)));
     }
 }
 

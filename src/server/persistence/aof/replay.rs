@@ -10,7 +10,6 @@
 
 use redstart_base::num;
 use redstart_base::resp::{Argv, Proto, ReplyBuf};
-use redstart_base::slots::Slot;
 use redstart_os::sys::clock::monotonic_ns;
 use redstart_os::sys::log::user_data;
 use redstart_store::aof::Commands;
@@ -147,7 +146,7 @@ impl Replay {
             return Err("not a write command".to_owned());
         }
         if spec.name == "restore-asking" {
-            srv.replication.slot_records.on_replayed_import(Slot::of(args.get(1)));
+            slot_records::on_replayed_import(srv, args.get(1));
         }
         let caller = Caller { db: self.db, origin: Origin::Aof, ..Caller::default() };
         srv.replay(command_id, args, &caller, &mut self.reply, &mut self.fx);

@@ -288,12 +288,19 @@ fn source_keeps_its_old_snapshot_before_it_deletes_the_moved_keys() {
     assert_eq!(std::fs::read(cluster[0].dir().join("dump.rdb.kept-1")).unwrap(), snapshot);
 }
 
-/// A power cut can remove the move from the source's AOF, although nodes.conf has it.
+/// A power cut can remove the move from the source's AOF, although nodes.conf has it. An earlier import of the key must
+/// not pass for a move back.
 #[test]
 fn source_keeps_its_aof_before_it_deletes_the_moved_keys() {
-    let mut cluster = form_with(2, 0, LONG_TIMEOUT, "--appendonly yes --appendfsync always --aof-checksum no");
+    let mut cluster = form_with(2, 0, LONG_TIMEOUT, "--appendonly yes --aof-checksum no");
     rewrite_first_aof(&cluster);
-    cluster[0].ok("SET {06S} v");
+    // A standalone server sends RESTORE, so the key comes from a cluster node of its own.
+    let other = form(1, 0, LONG_TIMEOUT);
+    other[0].ok("SET {06S} v");
+    migrate("{06S}", &other[0], &cluster[0]);
+    cluster.wait("the AOF has the key", || {
+        std::fs::read(cluster[0].last_incr_file()).unwrap().windows(5).any(|it| it == b"{06S}")
+    });
     let incr_file = cluster[0].last_incr_file();
     let before_move = std::fs::read(&incr_file).unwrap();
     cli(&format!("{} --cluster-key-by-key", reshard_first_slot(&cluster)));
