@@ -167,6 +167,8 @@ class History:
     unfinished_syncs: list[Sync] = field(default_factory=list)
     # The times at which the administrator has sent SENTINEL FAILOVER or CLUSTER FAILOVER.
     requested_failovers: list[float] = field(default_factory=list)
+    # The partitions that have cut off a master which held the sentinels' default lease.
+    partitions_of_lease_holders: list[Fault] = field(default_factory=list)
     # When the backups were made that a fault of the kind RESTORE uses.
     backup_time: float = -math.inf
 

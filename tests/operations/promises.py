@@ -29,7 +29,7 @@ class Promise:
     timeout: float
     # The sentinels' `failover-timeout` in seconds, or 0 if there are no sentinels.
     failover_timeout: float = 0
-    # The master holds a lease of the sentinels.
+    # The master holds a lease of sentinels with `lease yes`.
     has_fencing: bool = False
     sentinels: int = 3
     # Some servers may run an earlier release.
@@ -45,6 +45,7 @@ def broken_promises(promise: Promise, history: History, shards: Sequence[ShardLe
                     yield f"{mark.server} confirmed {mark}, although {reason}"
             if has_outlived_lease(promise, history, shards, mark.server, mark.sent):
                 yield f"{mark.server} acknowledged {mark}, although it had been cut off for over {promise.timeout:g} s"
+        yield from _writes_without_default_lease(promise, history, shard)
         yield from _imports_without_replica(history, shard)
         if promise.durability == "snapshots":
             yield from _shutdowns_without_snapshot(history, shard)
@@ -111,6 +112,13 @@ def has_outlived_sentinel_lease(promise: Promise, history: History, shard: Shard
     unreachable = [node for node in involved if history.is_partitioned(master, node, start, time)]
     lacks_replicas = all(node in unreachable for node in shard.nodes if node is not master)
     return lacks_replicas and 2 * sum(node.is_sentinel for node in unreachable) > promise.sentinels
+
+
+def _writes_without_default_lease(promise: Promise, history: History, shard: ShardLedger) -> Iterator[str]:
+    for partition in history.partitions_of_lease_holders:
+        for mark in (*shard.marks, *shard.other_replies):
+            if mark.server in partition.nodes and partition.start + promise.timeout < mark.sent and mark.acknowledged < partition.end:
+                yield f"{mark.server} acknowledged {mark}, although its lease had expired"
 
 
 def _shutdowns_without_snapshot(history: History, shard: ShardLedger) -> Iterator[str]:

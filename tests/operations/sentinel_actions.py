@@ -48,8 +48,9 @@ def _has_former_sentinels(group: Group) -> bool:
 
 def _may_lose_lease(group: Group, down: Sequence[Node]) -> bool:
     """Returns true if, without these members, a master with a lease misses half of the sentinels."""
+    has_default_lease = group.master.is_redstart and not group.fleet.features.acks
     remaining = len({*group.sentinels} - {*down})
-    return group.settings.has_lease and 2 * remaining <= 1 + _known(group, "SENTINELS")
+    return (group.settings.has_lease or has_default_lease) and 2 * remaining <= 1 + _known(group, "SENTINELS")
 
 
 def _may_be_fenced(group: Group, down: Sequence[Node]) -> bool:
@@ -58,7 +59,8 @@ def _may_be_fenced(group: Group, down: Sequence[Node]) -> bool:
 
 
 def _outage_without(group: Group, down: Sequence[Node]) -> Outage:
-    return Outage.LEASE_EXPIRY if _may_lose_lease(group, down) else Outage.NONE
+    """The expiry of the default lease must not be noticeable."""
+    return Outage.LEASE_EXPIRY if group.settings.has_lease and _may_lose_lease(group, down) else Outage.NONE
 
 
 def _hand_over(group: Group, sentinel: Node) -> None:

@@ -30,6 +30,7 @@ class Settings:
     down_after: int
     # Without this, SENTINEL DEBUG shortens the periods of INFO and hello messages, so that a seed has more actions.
     default_periods: bool
+    # The sentinels have `lease yes` instead of the default.
     has_lease: bool
     # With this, a server without persistence comes back empty, not with the file of an earlier full sync.
     deletes_sync_files: bool

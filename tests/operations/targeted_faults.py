@@ -15,7 +15,7 @@ from .interventions import MIGRATE_MILLISECONDS, Intervention, SlotMove
 from .nodes import PORT, Node
 from .promises import Promise
 from .scenario import Deployment
-from .waiting import poll, run_together
+from .waiting import poll, require, run_together
 
 # An election takes this long after the failure timeout.
 ELECTION_SECONDS = 4
@@ -108,6 +108,18 @@ class TargetedEpisode(Episode):
     def cut_off_master(self, master: Node, replicas: Sequence[Node]) -> None:
         with self._injector.active(self._cut_off(master)):
             self._await_successor(replicas)
+
+    def cut_off_holder_of_the_default_lease(self, master: Node, replicas: Sequence[Node]) -> None:
+        """The sentinels have no `lease` line. An earlier release then grants none, and promises nothing."""
+        has_lease = "lease_protocol" in master.fields("INFO", "replication")
+        if has_lease:
+            lease = partial(master.fields, "INFO", "replication")
+            require(self._deployment.limit, lambda: None if lease().get("sentinel_lease") == "held" else f"{master} has no lease")
+        partition = self._cut_off(master)
+        self._injector.history.partitions_of_lease_holders += [partition] * has_lease
+        with self._injector.active(partition):
+            self._await_successor(replicas)
+            time.sleep(2)
 
     def cut_off_master_with_a_replica(self, master: Node, replicas: Sequence[Node]) -> None:
         with self._injector.active(self._cut_off(master, *replicas[:1])):
@@ -252,7 +264,7 @@ def trials_for(promise: Promise, *, has_replicas: bool, turn: int) -> list[Trial
         others = [episode.restart_cut_off_master, episode.cut_off_master, episode.crash_beside_disturbed_replicas]
     else:
         own = [episode.stall_master if promise.is_cluster and turn % 3 < 2 else episode.fail_over_and_back]
-        own += [episode.disturb_handover] * (not promise.is_cluster)
+        own += [episode.disturb_handover, episode.cut_off_holder_of_the_default_lease] * (not promise.is_cluster)
         others = [episode.stop_beside_lagging_replicas, episode.restart_cut_off_master, episode.cut_off_master]
         others += [episode.stop_beside_cut_off_replicas, episode.crash_beside_disturbed_replicas, *of_files]
         if promise.is_cluster:
