@@ -22,6 +22,7 @@ const RECALL_MS: i64 = 60_000;
 impl Sentinel {
     pub(super) fn on_info(&mut self, facts: &Facts, instance: InstanceId, text: &[u8], certainty: Certainty) {
         self.confirm_foreign_server(instance);
+        let awaits_sync = self.masters.get(&instance.master()).is_some_and(|master| master.restart.is_some());
         let Some(server) = self.server_mut(instance) else { return };
         // Another master may have a provisional address by now, and its replicas would be remembered and later
         // reconfigured. At the first contact, the address has only just been resolved.
@@ -34,12 +35,8 @@ impl Sentinel {
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }
-        // A restarted master may have lost its previous replication id, which its replicas still report. Carry it over
-        // from the last INFO.
-        if matches!(instance, InstanceId::Master(_)) && !is_replid_set(&info.replid2) {
-            let known = &server.info;
-            let past = if info.replid == known.replid { &known.replid2 } else { &known.replid };
-            info.replid2.clone_from(past);
+        if matches!(instance, InstanceId::Master(_)) {
+            info.replid2 = previous_replid(&server.info, &info, awaits_sync).to_owned();
         }
         let replicas = info.replicas.clone();
         let role = info.role;
@@ -344,6 +341,17 @@ impl Sentinel {
             };
             self.send_request(instance, pending, request)
         })
+    }
+}
+
+/// Returns a master's previous replication id, given its last two INFO replies. A restarted master may have lost that
+/// id, which its replicas still report. Until one of them has synced, no replica knows any of the master's later ids.
+fn previous_replid<'a>(old: &'a Info, new: &'a Info, awaits_sync: bool) -> &'a str {
+    match () {
+        () if awaits_sync && is_replid_set(&old.replid2) => &old.replid2,
+        () if is_replid_set(&new.replid2) => &new.replid2,
+        () if new.replid == old.replid => &old.replid2,
+        () => &old.replid,
     }
 }
 

@@ -6,6 +6,7 @@ mod administration;
 mod checks;
 mod discovery;
 mod handover;
+mod incomplete_data;
 mod own_address;
 mod rule_mutations;
 mod server;
