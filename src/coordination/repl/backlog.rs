@@ -38,6 +38,16 @@ fn is_control_command(bytes: &[u8]) -> bool {
     }
 }
 
+/// Returns true for the hello message of a sentinel, and for a SELECT, which may precede it.
+#[inline]
+fn is_hello_or_select(bytes: &[u8]) -> bool {
+    match bytes.get(5) {
+        Some(b'6') => bytes.starts_with(b"*2\r\n$6\r\nSELECT\r\n"),
+        Some(b'7') => bytes.starts_with(b"*3\r\n$7\r\nPUBLISH\r\n$18\r\n__sentinel__:hello\r\n"),
+        _ => false,
+    }
+}
+
 /// Returns PING commands with a total of `length` bytes, or `None` if no combination has that length. Empty lines would
 /// not do, because a replica counts them only if it reads them together with the next command.
 fn pings(length: usize) -> Option<Vec<u8>> {
@@ -79,6 +89,8 @@ pub struct Backlog {
     end: u64,
     /// The number of bytes at the end of the stream that belong to commands such as PING, which change no data.
     control_bytes: u64,
+    /// The same, including hello messages and SELECT. PINGs cannot stand in for those in a partial resync.
+    idle_bytes: u64,
     /// The offsets after the last write of the previous process, whose backlog is lost.
     lost_control_range: Range<u64>,
     buffer: Box<dyn SlidingBuffer>,
@@ -99,6 +111,7 @@ impl Backlog {
             first: 0,
             end: 0,
             control_bytes: 0,
+            idle_bytes: 0,
             lost_control_range: 0..0,
             buffer: Box::new(buffer),
             allocated: 0,
@@ -134,7 +147,7 @@ impl Backlog {
         self.allocated = 0;
         self.first = offset;
         self.end = offset;
-        self.control_bytes = 0;
+        (self.control_bytes, self.idle_bytes) = (0, 0);
         self.lost_control_range = 0..0;
     }
 
@@ -167,6 +180,11 @@ impl Backlog {
     /// Returns the offset without the commands at the end of the stream that change no data, such as PING.
     pub fn data_offset(&self) -> u64 {
         self.end - self.control_bytes
+    }
+
+    /// Returns [`Backlog::data_offset`] without the hello messages that sentinels have published since the last write.
+    pub fn offset_before_hellos(&self) -> u64 {
+        self.end - self.idle_bytes
     }
 
     /// Returns the offset before the first stored byte. INFO's `repl_backlog_first_byte_offset` is one more.
@@ -210,7 +228,11 @@ impl Backlog {
         if !self.active {
             return false;
         }
-        self.control_bytes = if is_control_command(bytes) { self.control_bytes + bytes.len() as u64 } else { 0 };
+        (self.control_bytes, self.idle_bytes) = match bytes.len() as u64 {
+            len if is_control_command(bytes) => (self.control_bytes + len, self.idle_bytes + len),
+            len if is_hello_or_select(bytes) => (0, self.idle_bytes + len),
+            _ => (0, 0),
+        };
         let mut opened = false;
         while !bytes.is_empty() {
             if self.len() == self.allocated {

@@ -7,6 +7,7 @@
 use redstart_base::millis::Millis;
 
 use super::core::{Facts, Level, Refusal, Sentinel};
+use super::data_gap::DataGap;
 use super::instance::{InstanceId, Key, Master, Peer, Role, Server};
 use super::instance_link::Rejection;
 use super::recency::{DataOrigin, data_origin};
@@ -63,23 +64,13 @@ impl Sentinel {
             reasons.push(format!("it could lose acknowledged writes (min-replicas-to-ack): {why}"));
         } else if best.is_none() {
             reasons.extend(self.master_is_replica_message(master));
-            let ineligible = master.replicas.values().filter_map(|replica| {
-                let why = self.ineligible_reason(facts, master, replica)?;
-                Some(format!("{} {why}", self.display_address(&replica.server.address)))
-            });
-            let ineligible: Vec<String> = ineligible.collect();
-            let none = "no replica is known".to_string();
-            reasons.push(if ineligible.is_empty() {
-                none
-            } else {
-                format!("no replica is eligible: {}", ineligible.join(", "))
-            });
+            reasons.push(self.lack_of_replicas(facts, master));
         }
         let (would_succeed, result) = match best.filter(|_| reasons.is_empty()) {
             Some(best) => {
                 let best = &master.replicas[&best].server;
                 let address = self.display_address(&best.address);
-                match self.data_gap(master, best).filter(|_| election.is_none()) {
+                match self.loss_risk(master, best).filter(|_| election.is_none()) {
                     Some(gap) => (false, format!("could lose data: {address} would take over, but it {gap}")),
                     None => (true, format!("would succeed: {address} would take over")),
                 }
@@ -87,6 +78,9 @@ impl Sentinel {
             None => (false, format!("would not succeed: {}", reasons.join("; "))),
         };
         let mut text = format!("A failover of '{}' {result}.", master.name);
+        if election.is_none() && best.is_none() {
+            text.extend(self.forcing_advice(facts, master).map(|advice| format!(" {advice}")));
+        }
         if master.has_members()
             && let Some(warning) = self.write_outage_warning(facts, key)
         {
@@ -100,6 +94,38 @@ impl Sentinel {
         }
         text.extend(self.instances_of(key).filter_map(|it| self.instance_problem(it)).map(|it| format!(" {it}.")));
         Diagnosis { would_succeed, text }
+    }
+
+    /// Returns why an automatic failover finds no replica to promote.
+    pub(super) fn lack_of_replicas(&self, facts: &Facts, master: &Master) -> String {
+        let ineligible = master.replicas.values().filter_map(|replica| {
+            let gap = || self.excluding_gap(master, &replica.server).map(DataGap::text);
+            let why = self.ineligible_reason(facts, master, replica).or_else(gap)?;
+            Some(format!("{} {why}", self.display_address(&replica.server.address)))
+        });
+        match ineligible.collect::<Vec<_>>().join(", ") {
+            list if list.is_empty() => "no replica is known".to_string(),
+            list => format!("no replica is eligible: {list}"),
+        }
+    }
+
+    /// Returns what an administrator can do if only incomplete data keeps a replica from being promoted.
+    pub(super) fn forcing_advice(&self, facts: &Facts, master: &Master) -> Option<String> {
+        let replica = &master.replicas[&self.select_forced_replica(facts, master)?];
+        let first = match master.server.down_since {
+            Some(_) => "Start the master again. If it cannot return,",
+            None => "A full sync repairs a replica. If the master fails before that,",
+        };
+        let (name, address) = (&master.name, self.display_address(&replica.server.address));
+        Some(format!("{first} 'SENTINEL FAILOVER {name}' promotes {address}, and the data that it lacks is lost."))
+    }
+
+    /// Returns a line for each replica that an automatic failover passes over because of its data.
+    fn excluded_replicas(&self, master: &Master) -> impl Iterator<Item = String> {
+        master.replicas.values().filter(|it| it.server.info_at.is_some()).filter_map(move |replica| {
+            let why = self.excluding_gap(master, &replica.server)?.text();
+            Some(format!("\n{} is not eligible, because it {why}.", self.display_address(&replica.server.address)))
+        })
     }
 
     /// Returns a master, its replicas and its other sentinels.
@@ -143,9 +169,11 @@ impl Sentinel {
     }
 
     /// Returns the reason why a replica may lack more than the master's last writes, if there is one.
-    fn data_gap(&self, master: &Master, replica: &Server) -> Option<&'static str> {
+    fn loss_risk(&self, master: &Master, replica: &Server) -> Option<&'static str> {
         let server = &master.server;
-        if server.down_since.is_none() && self.is_up(server) {
+        if let Some(gap) = self.data_gap(master, replica) {
+            Some(gap.text())
+        } else if server.down_since.is_none() && self.is_up(server) {
             (server.role == Role::Master && !replica.info.is_link_up).then_some("is not connected to the master")
         } else {
             (data_origin(server, replica) != DataOrigin::Synced).then_some("has not synced with the master")
@@ -204,6 +232,9 @@ impl Sentinel {
         let instances = self.find_master(name).into_iter().flat_map(|key| self.instances_of(key));
         text.extend(instances.filter_map(|instance| self.denial_report(instance)).map(|it| format!("\n{it}")));
         let best = self.select_replica(facts, master).map(|replica| &master.replicas[&replica]);
+        if best.is_some() && !master.is_ack_group() {
+            text.extend(self.excluded_replicas(master));
+        }
         if let Some(message) = self.master_is_replica_message(master).filter(|_| best.is_some()) {
             let advice = if self.upstream_address(master).is_some() { ": monitor that server instead" } else { "" };
             text += &format!("\n{message}{advice}.");

@@ -28,8 +28,8 @@ pub enum FailPoint {
     NeverRestoresMaster,
     /// If all servers replicate from each other, the master gets its role back even if it lacks data.
     RestoresStaleMaster,
-    /// A replica that has lost its data does not rank last.
-    EmptyReplicaRanksEqually,
+    /// A replica that is known to lack data is treated like any other.
+    PromotesIncompleteData,
     /// An election with an unknown result does not trigger a reconfirmation.
     NoReconfirmationAfterElection,
     /// Two masters in one epoch do not trigger a reconfirmation.

@@ -145,7 +145,7 @@ impl Sentinel {
             return refuse("INPROG Failover already in progress");
         }
         let can_force = master.has_members() && self.replica_to_force(facts, key).is_some();
-        if !can_force && self.select_replica(facts, master).is_none() {
+        if !can_force && self.select_forced_replica(facts, master).is_none() {
             return refuse("NOGOODSLAVE No suitable replica to promote");
         }
         self.log(Level::Warning, format!("Executing user requested FAILOVER of '{name}'"));
@@ -160,6 +160,7 @@ impl Sentinel {
             return;
         }
         self.check_odown(facts, key);
+        self.expire_final_offset(key);
         if self.may_start_failover(facts, key) {
             self.begin_failover(facts, key, false);
         }
@@ -372,7 +373,15 @@ impl Sentinel {
         if facts.now.since(failover.since) < CHOICE_MS && self.awaits_replica_info(master, failover) {
             return;
         }
-        let Some(replica) = self.select_replica(facts, master) else {
+        let selected = match failover.is_forced() {
+            true => self.select_forced_replica(facts, master),
+            false => self.select_replica(facts, master),
+        };
+        let Some(replica) = selected else {
+            if let Some(advice) = self.forcing_advice(facts, master) {
+                let why = self.lack_of_replicas(facts, master);
+                self.log(Level::Warning, format!("No failover of '{}', because {why}. {advice}", master.name));
+            }
             return self.abort_failover(facts, key, "-failover-abort-no-good-slave", None);
         };
         self.update_failover(key, |failover| failover.protocol = Protocol::Direct);

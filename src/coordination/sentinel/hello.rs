@@ -89,6 +89,9 @@ impl Sentinel {
         {
             self.probe_lease_support(instance);
         }
+        if matches!(instance, InstanceId::Peer(..)) {
+            self.relay_final_offset(instance);
+        }
         self.before_hello(facts, instance);
         if self.send_request(
             instance,
@@ -121,8 +124,14 @@ impl Sentinel {
         }
     }
 
-    /// Handles a hello received through a subscription or published directly on this sentinel.
+    /// Handles a message that another sentinel has published directly on this one.
     pub fn on_hello(&mut self, facts: &Facts, text: &[u8]) {
+        self.on_relayed_final_offset(facts, text);
+        self.apply_hello(facts, text);
+    }
+
+    /// Handles a hello, which may also come from a subscription.
+    pub(super) fn apply_hello(&mut self, facts: &Facts, text: &[u8]) {
         let Some(hello) = Hello::parse(text) else { return };
         let Some(key) = self.find_master(hello.master) else { return };
         if hello.id == self.id {

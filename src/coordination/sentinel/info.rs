@@ -37,8 +37,8 @@ pub struct Info {
     pub is_cluster_node: bool,
     /// The number of keys in all databases.
     pub keys: u64,
-    /// True if an earlier INFO showed that the server had keys, and it has neither restarted nor changed its
-    /// replication id since.
+    /// True if an earlier INFO showed that the server had keys, and it has only followed the same replication
+    /// stream since.
     pub had_keys: bool,
     pub is_loading: bool,
     /// True while a master that has crashed serves nothing, because a replica has newer data.

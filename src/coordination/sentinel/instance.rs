@@ -11,6 +11,7 @@ use redstart_base::millis::Millis;
 use super::core::Address;
 use super::doctor::Health;
 use super::failover::Failover;
+use super::final_offset::FinalOffset;
 use super::info::Info;
 use super::instance_link::InstanceLinkKey;
 use super::reconfirm::{EpochConflict, Reconfirmation};
@@ -76,6 +77,8 @@ pub struct Server {
     pub(super) role_since: Millis,
     /// When the server began to replicate from its current master.
     pub(super) followed_since: Millis,
+    /// What a master has announced at its shutdown, and when this sentinel learned of it.
+    pub(super) final_offset: Option<(FinalOffset, Millis)>,
 }
 
 impl Server {
@@ -96,6 +99,7 @@ impl Server {
             role,
             role_since: now,
             followed_since: now,
+            final_offset: None,
         }
     }
 

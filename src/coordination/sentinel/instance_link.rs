@@ -464,10 +464,13 @@ impl Sentinel {
     fn on_pubsub_reply(&mut self, facts: &Facts, key: InstanceLinkKey, reply: &[u8]) {
         let Some(instance) = self.instance_links[&key].users.first().copied() else { return };
         match elements(reply)[..] {
+            [Element::Array(3), Element::Bulk(b"message"), _, Element::Status(text)] => {
+                self.on_final_offset(facts, instance, text);
+            }
             // Any client of the monitored server may have published this hello.
             [Element::Array(3), Element::Bulk(b"message"), ..]
                 if !self.settings.discovery || !self.may_send(instance, "publish") => {}
-            [Element::Array(3), Element::Bulk(b"message"), _, Element::Bulk(text)] => self.on_hello(facts, text),
+            [Element::Array(3), Element::Bulk(b"message"), _, Element::Bulk(text)] => self.apply_hello(facts, text),
             [first @ Element::Array(3), ..] => self.record_permission(instance, "subscribe", first),
             // The command connection reports a denied CLIENT SETNAME, which does not prevent the subscription.
             [Element::Error(text)] if memchr::memmem::find(text, b"'client").is_some() => {}

@@ -77,7 +77,8 @@ impl Sentinel {
         let master = &self.masters[&key];
         let is_better = |replica: &Replica| seems_newer(&replica.server.info, &master.server.info);
         // A master without keys may have lost them, unless a sentinel has demoted it for a handover.
-        let has_its_data = master.server.info.keys > 0 || self.is_demoted_to_itself(master);
+        let has_its_keys = master.server.info.keys > 0 || self.is_demoted_to_itself(master);
+        let has_its_data = has_its_keys && !master.server.info.has_skipped;
         let has_newest_data = has_its_data && !master.replicas.values().any(is_better);
         // Wait after voting for a failover: the master may have the newest data only because it has just synchronized
         // with the replica that another sentinel is promoting.

@@ -11,11 +11,13 @@ mod ack_group;
 pub(crate) mod admin;
 pub mod config_file;
 pub mod core;
+mod data_gap;
 pub(crate) mod doctor;
 mod down;
 pub(crate) mod election;
 mod fail_point;
 pub(crate) mod failover;
+mod final_offset;
 mod handover;
 mod hello;
 pub(crate) mod info;
@@ -44,6 +46,7 @@ pub use core::{
     UNSAVED,
 };
 pub use fail_point::FailPoint;
+pub use final_offset::FinalOffset;
 pub use hello::hello_sender;
 pub use instance::Replica;
 pub use instance_link::{Certainty, HELLO_CHANNEL};

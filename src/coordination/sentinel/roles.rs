@@ -31,7 +31,9 @@ impl Sentinel {
         info.run_id = info.run_id.or(server.info.run_id.clone());
         let is_restarted = server.info.run_id.is_some() && server.info.run_id != info.run_id;
         let old = &server.info;
-        info.had_keys = (old.had_keys || old.keys > 0) && !is_restarted && info.replid == old.replid;
+        // A full sync that fails after the flush leaves the replication id, but resets the offset.
+        let continues = !is_restarted && info.replid == old.replid && info.offset >= old.offset;
+        info.had_keys = (old.had_keys || old.keys > 0) && continues;
         if info.role == Some(Role::Replica) && info.master != server.info.master {
             server.followed_since = facts.now;
         }

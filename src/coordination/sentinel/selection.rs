@@ -2,7 +2,7 @@
 //!
 //! Excludes the replicas that cannot be promoted and ranks the others.
 //!
-//! Invariants: suspect data only lowers a replica's rank, so a failover happens whenever it would in Redis.
+//! Invariants: only SENTINEL FAILOVER promotes a replica that is known to lack data which the master may still have.
 //!
 //! Counterpart in C Redis: `sentinelSelectSlave`.
 
@@ -14,7 +14,7 @@ use super::core::{Facts, Sentinel};
 use super::fail_point::FailPoint;
 use super::instance::{Key, Master, Replica, Role, Server};
 use super::instance_link::InstanceLink;
-use super::recency::{data_origin, has_only_its_files, has_unknown_offset, lacks_data_of};
+use super::recency::{data_origin, has_only_its_files, has_unknown_offset};
 
 impl Sentinel {
     pub(super) fn is_up(&self, server: &Server) -> bool {
@@ -56,8 +56,13 @@ impl Sentinel {
         }
     }
 
-    /// Returns the best replica to promote, if any is eligible.
+    /// Returns the best replica for an automatic failover, if any is eligible.
     pub(super) fn select_replica(&self, facts: &Facts, master: &Master) -> Option<Key> {
+        self.select_among(facts, master, |server| self.excluding_gap(master, server).is_none())
+    }
+
+    /// Returns the best replica for SENTINEL FAILOVER, which accepts a loss of data if the master has failed.
+    pub(super) fn select_forced_replica(&self, facts: &Facts, master: &Master) -> Option<Key> {
         self.select_among(facts, master, |_| true)
     }
 
@@ -74,10 +79,8 @@ impl Sentinel {
         let eligible: Vec<&Replica> = master.replicas.values().filter(is_eligible).collect();
         let rank = |replica: &&Replica| {
             let (server, info) = (&replica.server, &replica.server.info);
-            let is_empty = eligible.iter().any(|other| lacks_data_of(info, &other.server.info))
-                && !self.fails_at(FailPoint::EmptyReplicaRanksEqually);
-            let role = (is_empty, !self.is_successor(master, server), info.role == Some(Role::Master));
-            let data = (role, data_origin(&master.server, server), info.has_skipped);
+            let role = (!self.is_successor(master, server), info.role == Some(Role::Master));
+            let data = (self.data_gap(master, server), role, data_origin(&master.server, server));
             // Replicas that restarted from an AOF all report the offset 1, so rank them by their number of keys.
             let keys = if info.offset <= 1 { info.keys } else { 0 };
             (data, info.priority, Reverse((info.offset, keys)), info.run_id.is_none(), info.run_id.clone())
@@ -96,8 +99,8 @@ impl Sentinel {
         // the numbers of keys can be compared. A tie favours the crash, which may be the one that the master had too.
         let crashed = eligible.iter().copied().filter(|replica| has_unknown_offset(&replica.server.info));
         let rank_by_keys = |replica: &&Replica| {
-            let (((is_empty, ..), ..), priority, ..) = rank(replica);
-            (is_empty, priority, Reverse(replica.server.info.keys))
+            let ((gap, ..), priority, ..) = rank(replica);
+            (gap, priority, Reverse(replica.server.info.keys))
         };
         let crashed = crashed.filter(may_be_newer).min_by_key(rank);
         crashed.into_iter().chain([best]).min_by_key(rank_by_keys).map(|replica| replica.key)

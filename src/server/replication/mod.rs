@@ -24,6 +24,7 @@ use crate::sentinel::lease::LeaseState;
 /// The argument of REPLCONF GETACK that asks a replica to fsync its AOF. Other servers ignore the argument.
 const GETACK_FSYNC: &[u8] = b"FSYNC";
 
+mod final_offset;
 pub mod group;
 pub mod master;
 pub mod replica;

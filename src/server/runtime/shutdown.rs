@@ -281,6 +281,16 @@ impl Server {
         self.write_first_base().inspect_err(|error| log::warn!("Error writing initial AOF, can't exit: {error}"))
     }
 
+    fn saves_snapshot_at_shutdown(&self, options: ShutdownOptions) -> bool {
+        let save = match options.saving {
+            ShutdownSave::ByConfig => !self.config.save.is_empty() && !self.keeps_snapshot_of_crash(),
+            ShutdownSave::Yes => true,
+            ShutdownSave::No => false,
+        };
+        // Do not save while an RDB or AOF is being loaded, because only part of the dataset is in memory.
+        save && self.persistence.loading.is_none()
+    }
+
     /// Writes the base file of the AOF and the final snapshot, as far as they are needed. Returns true if it has saved
     /// a snapshot.
     fn save_for_shutdown(&mut self, options: ShutdownOptions) -> Result<bool, String> {
@@ -291,13 +301,7 @@ impl Server {
             )?;
         }
         self.persistence.aof.record_leftover_at_exit(&self.config);
-        let save = match options.saving {
-            ShutdownSave::ByConfig => !self.config.save.is_empty() && !self.keeps_snapshot_of_crash(),
-            ShutdownSave::Yes => true,
-            ShutdownSave::No => false,
-        };
-        // Do not save while an RDB or AOF is being loaded, because only part of the dataset is in memory.
-        if !save || self.persistence.loading.is_some() {
+        if !self.saves_snapshot_at_shutdown(options) {
             return Ok(false);
         }
         log::info!("Saving the final RDB snapshot before exiting.");
@@ -323,7 +327,15 @@ impl Server {
             log::warn!("There is a child rewriting the AOF. Killing it!");
         }
         self.kill_child();
-        let saved = self.save_for_shutdown(options).inspect_err(|_| self.retry_signal_stop_later(begun))?;
+        // The sentinels may replace this master during a long save. Without files, waiting for its return gains nothing.
+        let keeps_data = self.config.appendonly || self.saves_snapshot_at_shutdown(options);
+        let has_announced = keeps_data && self.announce_final_offset();
+        let saved = self.save_for_shutdown(options).inspect_err(|_| {
+            if has_announced {
+                self.withdraw_final_offset();
+            }
+            self.retry_signal_stop_later(begun);
+        })?;
         // The writes of an unfinished script are in memory and in the snapshot, but not in the AOF or the stream.
         let mut is_clean = self.persistence.loading.is_none() && !self.exec.has_flag(SlowPathFlags::BUSY);
         // A restored AOF does not end at this server's replication offset.
@@ -334,6 +346,9 @@ impl Server {
             // Exit although the final AOF write failed. The clients of those writes have received errors.
             log::warn!("{error}. Exiting anyway.");
             is_clean = false;
+        }
+        if has_announced && !saved && !(is_clean && self.config.appendonly) {
+            self.withdraw_final_offset();
         }
         self.stop_sentinel();
         // Set the exit code first, because `serve_replicas` calls `continue_shutdown`, which would start over.

@@ -3,7 +3,9 @@
 //! Covers INFO, WAIT, a restart and a Sentinel failover. `rename-command` simulates an older version that lacks the
 //! command.
 
-use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, status, wait_until};
+use std::time::Duration;
+
+use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, poll_until, status, wait_until};
 use crate::sentinel::basics::{master_port, redstart_sentinel};
 
 fn replica_config(master: &Server, more: &str) -> String {
@@ -44,7 +46,19 @@ fn replica_that_skipped_a_command_is_not_counted_until_a_full_sync() {
 }
 
 #[test]
-fn replica_that_skipped_a_command_is_the_last_choice_of_a_sentinel() {
+#[ignore = "slow"]
+fn replica_that_skipped_a_command_requests_a_full_sync_unless_it_is_writable() {
+    let (_other_master, writable) = diverged_pair("replica-read-only no\n");
+    let (master, replica) = diverged_pair("");
+    let is_complete = || replica.client().call(&["EXISTS", "list", "within"]) == Reply::Int(2);
+    assert!(poll_until(Duration::from_secs(300), is_complete), "{}", replica.log());
+    wait_until("the replica to acknowledge", || acknowledged(&mut master.client()) == Reply::Int(1));
+    assert_eq!(master.client().info("sync_full"), "2");
+    assert!(!writable.log().contains("Requesting a full sync"));
+}
+
+#[test]
+fn replica_that_skipped_a_command_is_not_chosen_by_a_sentinel() {
     let (master, _diverged) = diverged_pair("replica-priority 1\n");
     let complete = Server::with_config(&replica_config(&master, ""));
     wait_until("the second replica", || complete.client().info("master_link_status") == "up");
@@ -52,6 +66,8 @@ fn replica_that_skipped_a_command_is_the_last_choice_of_a_sentinel() {
     let mut client = sentinel.client();
     let choice = format!("127.0.0.1:{} would take over", complete.port);
     wait_until("the sentinel's choice", || client.call(&["SENTINEL", "DOCTOR", "main"]).text().contains(&choice));
+    let reason = "is not eligible, because it has skipped a command";
+    wait_until("the reason", || client.call(&["SENTINEL", "DOCTOR", "main"]).text().contains(reason));
     assert_eq!(client.call(&["SENTINEL", "FAILOVER", "main"]), status("OK"));
     wait_until("a new master", || master_port(&sentinel) != master.port);
     assert_eq!(master_port(&sentinel), complete.port);

@@ -2,5 +2,6 @@
 
 mod admin;
 pub mod basics;
+mod incomplete_data;
 mod lease_file;
 mod partitions;

@@ -211,3 +211,16 @@ fn data_offset_excludes_the_requests_of_a_shutdown() {
     backlog.append(PING);
     assert_eq!(backlog.data_offset(), last_write);
 }
+
+#[test]
+fn offset_before_hellos_is_that_of_the_last_write() {
+    let mut backlog = Backlog::new(SIZE_MIN, Vec::new());
+    backlog.activate();
+    backlog.append(&command(&[b"SELECT", b"3"]));
+    backlog.append(&command(&[b"PERSIST", b"key"]));
+    let last_write = backlog.offset();
+    backlog.append(PING);
+    backlog.append(&command(&[b"SELECT", b"0"]));
+    backlog.append(&command(&[b"PUBLISH", b"__sentinel__:hello", b"hello"]));
+    assert_eq!((backlog.offset_before_hellos(), backlog.data_offset()), (last_write, backlog.offset()));
+}

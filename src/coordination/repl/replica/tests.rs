@@ -649,3 +649,63 @@ fn random_input_does_not_panic() {
         }
     }
 }
+
+impl Probe {
+    /// Lets time pass on a healthy link, and returns true if the link reconnects to repair its data.
+    fn repairs_after(&mut self, secs: i64) -> bool {
+        self.now = self.now.plus(secs * 1_000);
+        self.link.repair_if_due(self.now);
+        self.actions().contains(&Action::Close)
+    }
+
+    fn skip(&mut self, remedy: Remedy) -> &mut Probe {
+        self.link.on_skipped(self.now, remedy);
+        self
+    }
+}
+
+#[test]
+fn skipped_command_is_repaired_once_the_master_stops_sending_it_and_ever_more_rarely() {
+    let mut probe = Probe::new(None);
+    probe.online();
+    for wait in [60, 240, 960, 3_840, 15_360, 61_440, 86_400, 86_400] {
+        for _ in 0..10 {
+            assert!(!probe.skip(Remedy::FullSync).repairs_after(wait - 1));
+        }
+        assert!(probe.repairs_after(1));
+        assert!(probe.handshake().sent().ends_with("PSYNC|$1|?|$2|-1|"));
+        probe.line(&format!("+FULLRESYNC {} 100", id(1))).line("$0");
+        probe.link.on_load_result(probe.now, Ok(Some(0)));
+        assert_eq!(probe.link.skipped_at, None);
+        assert!(!probe.repairs_after(1_000_000));
+    }
+}
+
+#[test]
+fn skipped_command_that_may_create_an_unknown_value_is_not_repaired() {
+    let mut probe = Probe::new(None);
+    assert!(!probe.online().skip(Remedy::Unknown).skip(Remedy::FullSync).repairs_after(1_000_000));
+}
+
+#[test]
+fn replica_that_cannot_load_the_repair_continues_with_its_data() {
+    let mut probe = Probe::new(None);
+    assert!(probe.online().skip(Remedy::FullSync).repairs_after(60));
+    probe.handshake().line(&format!("+FULLRESYNC {} 100", id(1))).line("$0");
+    let error = LoadError { why: LoadFailure::Corrupt, text: "unknown type".to_owned(), old_data_kept: true };
+    probe.link.on_load_result(probe.now, Err(error));
+    probe.after(1).actions();
+    assert!(probe.handshake().sent().ends_with(&format!("{}|$3|101|", id(1))));
+    assert!(probe.line("+CONTINUE").link.is_online());
+    probe.actions();
+    assert!(!probe.repairs_after(1_000_000));
+}
+
+#[test]
+fn repair_is_not_requested_from_a_master_that_has_been_away() {
+    let mut probe = Probe::new(None);
+    assert!(probe.online().skip(Remedy::FullSync).repairs_after(60));
+    probe.link.on_connect_failed(probe.now, ConnectError::Refused, "refused");
+    probe.after(1).actions();
+    assert!(probe.handshake().sent().ends_with(&format!("{}|$3|101|", id(1))));
+}

@@ -1,10 +1,11 @@
 //! A replica whose data is known to be incomplete is not promoted automatically, and a complete one still is.
 
 use redstart_base::ids::RunId;
+use redstart_coordination::sentinel::FinalOffset;
 
-use super::administration::set;
-use super::seeds;
-use super::world::World;
+use super::administration::{failover, set};
+use super::world::{NAME, World};
+use super::{FAILOVER, assert_no_lost_writes, seeds};
 
 /// Interrupts the replication between the first master and a replica. The sentinels still reach both.
 fn disconnect(world: &mut World, replica: usize) {
@@ -42,4 +43,167 @@ fn master_that_crashes_twice_before_a_sync_is_not_replaced_by_foreign_data() {
         world.until("a new master", 10_000, |world| world.advertised_master(0) != Some(0));
         assert_eq!(world.advertised_master(0), Some(1), "seed {seed}");
     }
+}
+
+/// Lets the first master announce its final offset, and blocks it as the final save does.
+fn begin_shutdown(world: &mut World) -> FinalOffset {
+    let announced = world.servers[0].final_offset();
+    world.publish(0, |message| message.status(&announced.to_string()));
+    world.pause(0, 100);
+    world.run(50);
+    announced
+}
+
+fn stop_cleanly(world: &mut World) {
+    begin_shutdown(world);
+    world.kill(0);
+}
+
+/// Returns a group whose first replica has missed the writes of the last second.
+fn with_lagging_replica(servers: usize, seed: u64) -> World {
+    println!("REDSTART_SEED={seed}");
+    let mut world = World::formed(servers, 3, seed);
+    disconnect(&mut world, 1);
+    world.run(1_000);
+    world
+}
+
+/// Returns a group whose only replica has restarted with a new disk.
+fn with_empty_replica(seed: u64) -> World {
+    let mut world = with_lagging_replica(2, seed);
+    world.servers[1].is_persistent = false;
+    restart(&mut world, 1);
+    world
+}
+
+#[track_caller]
+fn assert_no_failover(world: &mut World, reason: &str) {
+    world.run(8_000);
+    assert_eq!(world.ledger.failovers, 0, "an incomplete replica was promoted");
+    for sentinel in 0..3 {
+        let report = world.apply(sentinel, |core, facts| core.doctor_report(facts, NAME)).unwrap();
+        assert!(report.contains(reason) && report.contains("'SENTINEL FAILOVER m' promotes 10.0.0.2:6379"), "{report}");
+        assert!(world.sentinels[sentinel].has_logged(reason));
+    }
+}
+
+#[track_caller]
+fn assert_promoted(world: &mut World, replica: usize) {
+    world.until("a new master", FAILOVER + 1_500, |world| world.advertised_master(0) != Some(0));
+    assert_eq!(world.advertised_master(0), Some(replica));
+}
+
+fn start_master_and_converge(world: &mut World) {
+    world.start(0);
+    world.run(3_000);
+    world.cuts.clear();
+    world.until("all agree", 10_000, World::is_converged);
+    assert_eq!(world.ledger.failovers, 0);
+}
+
+#[test]
+fn empty_replica_waits_for_its_master() {
+    for seed in seeds(4) {
+        let mut world = with_empty_replica(seed);
+        world.kill(0);
+        if seed % 2 == 1 {
+            (2..5).for_each(|sentinel| restart(&mut world, sentinel));
+        }
+        assert_no_failover(&mut world, "is empty");
+        start_master_and_converge(&mut world);
+        assert_no_lost_writes(&world, 0);
+    }
+}
+
+#[test]
+fn empty_replica_replaces_a_dead_master_on_command() {
+    let mut world = with_empty_replica(0);
+    world.kill(0);
+    assert_no_failover(&mut world, "is empty");
+    failover(&mut world, 0);
+    assert_promoted(&mut world, 1);
+}
+
+#[test]
+fn empty_replica_replaces_a_master_that_has_deleted_its_keys() {
+    let mut world = World::formed(2, 3, 0);
+    world.kill(0);
+    world.servers[1].delete_keys();
+    assert_promoted(&mut world, 1);
+}
+
+#[test]
+fn replica_that_skipped_a_command_is_promoted_only_on_command() {
+    let mut world = World::formed(3, 3, 0);
+    world.servers[1].has_skipped = true;
+    restart_with_foreign_data(&mut world, 2);
+    world.kill(0);
+    assert_no_failover(&mut world, "has skipped a command");
+    failover(&mut world, 0);
+    assert_promoted(&mut world, 1);
+}
+
+#[test]
+fn replica_that_skipped_a_command_replaces_a_master_that_returns_empty() {
+    let mut world = World::formed(2, 3, 0);
+    world.servers[1].has_skipped = true;
+    (world.servers[0].is_persistent, world.servers[0].disk) = (false, Some(1));
+    disconnect(&mut world, 1);
+    restart(&mut world, 0);
+    world.until("a new master", 15_000, |world| world.advertised_master(0) == Some(1));
+}
+
+#[test]
+pub(super) fn lagging_replica_waits_for_a_stopped_master() {
+    for seed in seeds(20) {
+        let mut world = with_lagging_replica(2, seed);
+        stop_cleanly(&mut world);
+        assert_no_failover(&mut world, "lacks writes that the master has saved");
+        // The master returns at different points between two ticks of the sentinels.
+        world.run(seed as i64 * 53);
+        start_master_and_converge(&mut world);
+        assert_no_lost_writes(&world, 0);
+    }
+}
+
+#[test]
+fn restarted_sentinel_learns_the_final_offset_from_the_others() {
+    let mut world = with_lagging_replica(2, 0);
+    stop_cleanly(&mut world);
+    for sentinel in 2..5 {
+        restart(&mut world, sentinel);
+        world.run(3_000);
+    }
+    assert_no_failover(&mut world, "lacks writes that the master has saved");
+}
+
+#[test]
+fn complete_replica_replaces_a_stopped_master_despite_its_priority() {
+    let mut world = with_lagging_replica(3, 0);
+    world.servers[1].priority = 1;
+    stop_cleanly(&mut world);
+    assert_promoted(&mut world, 2);
+    assert_no_lost_writes(&world, 0);
+}
+
+#[test]
+fn lagging_replica_replaces_a_master_that_has_withdrawn_its_final_offset() {
+    let mut world = with_lagging_replica(2, 0);
+    let withdrawal = FinalOffset { offset: 0, ..begin_shutdown(&mut world) };
+    world.publish(0, |message| message.status(&withdrawal.to_string()));
+    world.run(50);
+    world.kill(0);
+    assert_promoted(&mut world, 1);
+}
+
+#[test]
+fn final_offset_that_a_client_publishes_is_ignored() {
+    let mut world = with_lagging_replica(2, 0);
+    let forged = world.servers[0].final_offset();
+    for text in [forged.to_string(), format!("{forged} {NAME}")] {
+        world.publish(0, |message| message.bulk(text.as_bytes()));
+    }
+    world.run(50);
+    world.kill(0);
+    assert_promoted(&mut world, 1);
 }

@@ -72,10 +72,11 @@ fn each_promotion_rule_is_needed() {
     check(PromotesBesideSilentMaster, handover::manual_failover_waits_for_a_busy_master, WRITES_LOST);
     check(EndsBeforePromotionAck, manual_failover_loses_no_write, "would replicate the old one");
     check(
-        EmptyReplicaRanksEqually,
+        PromotesIncompleteData,
         administration::replicas_that_restart_from_an_aof_replace_a_dead_master,
         "the empty replica was promoted",
     );
+    check(PromotesIncompleteData, incomplete_data::lagging_replica_waits_for_a_stopped_master, "was promoted");
 }
 
 #[test]

@@ -8,7 +8,7 @@
 use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
 use redstart_base::rng::Rng;
-use redstart_coordination::sentinel::Lease;
+use redstart_coordination::sentinel::{FinalOffset, Lease};
 
 use super::rule_mutations;
 
@@ -28,6 +28,8 @@ pub struct Server {
     pub supports_failover: bool,
     /// If true, this replica receives nothing, although its link stays up.
     pub is_lagging: bool,
+    /// If true, this replica reports that it has skipped a command.
+    pub has_skipped: bool,
     /// If true, a restart restores the data and the replication id.
     pub is_persistent: bool,
     /// If true, a restart restores a snapshot from before the last failover.
@@ -36,6 +38,8 @@ pub struct Server {
     /// offset.
     pub restores_offset: bool,
     pub writes: Vec<u64>,
+    /// The number of writes whose keys have been deleted.
+    deleted: usize,
     run_id: RunId,
     pub replid: RunId,
     replid2: RunId,
@@ -77,10 +81,12 @@ impl Server {
             priority: 100,
             supports_failover: true,
             is_lagging: false,
+            has_skipped: false,
             is_persistent: true,
             has_old_snapshot: false,
             restores_offset: true,
             writes: Vec::new(),
+            deleted: 0,
             run_id: RunId::random(rng),
             replid: RunId::random(rng),
             replid2: RunId::ZERO,
@@ -170,12 +176,26 @@ impl Server {
         self.is_up && self.master.is_none() && self.failover.is_none() && now >= self.loads_until
     }
 
+    /// Deletes all keys, as FLUSHALL or their expiry does.
+    pub fn delete_keys(&mut self) {
+        self.deleted = self.writes.len();
+    }
+
+    fn offset(&self) -> u64 {
+        self.writes.len() as u64 * 10 + 1
+    }
+
+    /// Returns what this master announces at a clean shutdown.
+    pub fn final_offset(&self) -> FinalOffset {
+        FinalOffset { replids: [self.replid, self.replid2], offset: self.offset() }
+    }
+
     pub fn info(&self, view: &View<'_>) -> String {
         let mut text = format!("# Server\r\nrun_id:{}\r\n# Replication\r\n", self.run_id);
-        let offset = if self.restores_offset || self.has_synced { self.writes.len() * 10 + 1 } else { 1 };
+        let offset = if self.restores_offset || self.has_synced { self.offset() } else { 1 };
         text += &format!("loading:{}\r\n", u8::from(view.now < self.loads_until));
-        if !self.writes.is_empty() {
-            text += &format!("db0:keys={},expires=0\r\n", self.writes.len());
+        if self.writes.len() > self.deleted {
+            text += &format!("db0:keys={},expires=0\r\n", self.writes.len() - self.deleted);
         }
         if self.master.is_none() && self.lease.is_monitored(Millis(view.clock)) {
             text += &format!("sentinel_lease:{}\r\n", if self.lease.is_on() { "held" } else { "off" });
@@ -191,6 +211,9 @@ impl Server {
                 if let Some(since) = self.link_down_since {
                     let seconds = if self.has_synced { (view.now - since) / 1_000 } else { -1 };
                     text += &format!("master_link_down_since_seconds:{seconds}\r\n");
+                }
+                if self.has_skipped {
+                    text += "slave_skipped_commands:1\r\n";
                 }
                 text += &format!("slave_priority:{}\r\nreplica_announced:1\r\n", self.priority);
             }

@@ -16,7 +16,8 @@ use redstart_base::resp::ReplyBuf;
 use redstart_base::rng::Rng;
 use redstart_coordination::sentinel::lease_command::LeaseCommand;
 use redstart_coordination::sentinel::{
-    Action, Address, Certainty, Facts, Level, LinkEvent, LinkId, Sentinel, UNSAVED, config_file, hello_sender,
+    Action, Address, Certainty, Facts, HELLO_CHANNEL, Level, LinkEvent, LinkId, Sentinel, UNSAVED, config_file,
+    hello_sender,
 };
 
 use super::ack_group::{Network, Nodes, STEP_MS};
@@ -518,17 +519,7 @@ impl World {
                     server.lease.on_hello(Millis(clock), id);
                     server.save_lease_file();
                 }
-                let is_there = |conn: &Conn| conn.is_open && conn.is_subscribed && conn.to == number;
-                let there: Vec<usize> = (0..self.conns.len()).filter(|at| is_there(&self.conns[*at])).collect();
-                let mut message = ReplyBuf::default();
-                message.array(3);
-                message.bulk(b"message");
-                words[1..].iter().for_each(|word| message.bulk(word));
-                reply.int(there.len() as i64);
-                for conn in there {
-                    let bytes = message.bytes().to_vec();
-                    self.transmit(conn, true, |conn| Event::Reply { conn, bytes });
-                }
+                reply.int(self.publish(number, |message| message.bulk(&words[2])) as i64);
             }
             b"SLAVEOF" if is_loading => reply.error(b"LOADING Redis is loading the dataset in memory"),
             b"SLAVEOF" if self.servers[number].failover.is_some() => {
@@ -570,6 +561,22 @@ impl World {
             }
             _ => reply.ok(),
         }
+    }
+
+    /// Sends a message to the subscribers of a server's hello channel, and returns their number.
+    pub fn publish(&mut self, number: usize, write_payload: impl FnOnce(&mut ReplyBuf)) -> usize {
+        let is_there = |conn: &Conn| conn.is_open && conn.is_subscribed && conn.to == number;
+        let there: Vec<usize> = (0..self.conns.len()).filter(|at| is_there(&self.conns[*at])).collect();
+        let mut message = ReplyBuf::default();
+        message.array(3);
+        message.bulk(b"message");
+        message.bulk(HELLO_CHANNEL);
+        write_payload(&mut message);
+        for conn in &there {
+            let bytes = message.bytes().to_vec();
+            self.transmit(*conn, true, |conn| Event::Reply { conn, bytes });
+        }
+        there.len()
     }
 
     fn execute_lease_command(&mut self, number: usize, words: &[Vec<u8>], reply: &mut ReplyBuf) {

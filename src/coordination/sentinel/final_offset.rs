@@ -1,0 +1,94 @@
+//! [`FinalOffset`]: where the data of a master ends that is shutting down and keeps that data on its disk.
+//!
+//! The master sends it to the subscribers of the hello channel as a simple string. PUBLISH delivers only bulk strings,
+//! so no client can forge it, and other sentinels ignore it. While the master is down, the sentinels repeat it to each
+//! other, because the one that leads the failover may have missed it.
+//!
+//! Counterpart in C Redis: none.
+
+use std::fmt;
+
+use redstart_base::ids::RunId;
+
+use super::core::{Facts, Sentinel};
+use super::info::{Info, is_replid_set};
+use super::instance::{InstanceId, Key};
+use super::instance_link::{HELLO_CHANNEL, PendingRequest};
+use super::recency::has_unknown_offset;
+
+const PREFIX: &str = "final-offset";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FinalOffset {
+    /// The master's current and previous replication id.
+    pub replids: [RunId; 2],
+    /// The offset after the last write. 0 withdraws an earlier announcement, because no replica is behind it.
+    pub offset: u64,
+}
+
+impl fmt::Display for FinalOffset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{PREFIX} {} {} {}", self.replids[0], self.replids[1], self.offset)
+    }
+}
+
+impl FinalOffset {
+    fn parse(text: &str) -> Option<FinalOffset> {
+        let [PREFIX, replid, replid2, offset] = text.split(' ').collect::<Vec<_>>()[..] else { return None };
+        let replids = [RunId::parse(replid.as_bytes())?, RunId::parse(replid2.as_bytes())?];
+        Some(FinalOffset { replids, offset: offset.parse().ok()? })
+    }
+
+    /// Returns true if a replica is known to lack the master's last write.
+    pub(super) fn is_ahead_of(&self, replica: &Info) -> bool {
+        let is_shared = |replid: &String| is_replid_set(replid) && self.replids.iter().any(|id| id.as_str() == replid);
+        replica.offset < self.offset
+            && !has_unknown_offset(replica)
+            && (is_shared(&replica.replid) || is_shared(&replica.replid2))
+    }
+}
+
+impl Sentinel {
+    /// Handles the announcement of a server that is shutting down.
+    pub(super) fn on_final_offset(&mut self, facts: &Facts, instance: InstanceId, text: &[u8]) {
+        if let InstanceId::Master(key) = instance
+            && let Some(announced) = str::from_utf8(text).ok().and_then(FinalOffset::parse)
+        {
+            self.masters.get_mut(&key).expect("master exists").server.final_offset = Some((announced, facts.now));
+        }
+    }
+
+    /// Repeats the final offset of a master that does not answer to another sentinel.
+    pub(super) fn relay_final_offset(&mut self, peer: InstanceId) {
+        let master = &self.masters[&peer.master()];
+        let is_away = master.server.down_since.is_some() || !self.is_up(&master.server);
+        if let Some((announced, _)) = master.server.final_offset.filter(|(it, _)| is_away && it.offset > 0) {
+            let text = format!("{announced} {}", master.name);
+            let request = vec![b"PUBLISH".to_vec(), HELLO_CHANNEL.to_vec(), text.into_bytes()];
+            self.send_request(peer, PendingRequest::Ignored, request);
+        }
+    }
+
+    /// Adopts a final offset that another sentinel has repeated, unless this sentinel has heard the master itself.
+    pub(super) fn on_relayed_final_offset(&mut self, facts: &Facts, text: &[u8]) {
+        if let Some((announced, name)) = str::from_utf8(text).ok().and_then(|text| text.rsplit_once(' '))
+            && let Some(announced) = FinalOffset::parse(announced)
+            && let Some(key) = self.find_master(name)
+        {
+            let server = &mut self.masters.get_mut(&key).expect("master exists").server;
+            server.final_offset.get_or_insert((announced, facts.now));
+        }
+    }
+
+    /// Forgets the final offset once the master has restarted and serves clients. A failover that is still running, or
+    /// that starts before the master's flag is cleared, must not find a lagging replica eligible.
+    pub(super) fn expire_final_offset(&mut self, key: Key) {
+        let master = self.masters.get_mut(&key).expect("master exists");
+        let server = &mut master.server;
+        let is_serving = server.down_since.is_none() && master.failover.is_none() && !server.info.is_loading;
+        server.final_offset.take_if(|(announced, at)| {
+            let is_obsolete = announced.offset == 0 || server.info.replid != announced.replids[0].as_str();
+            is_obsolete && is_serving && server.info_at > Some(*at)
+        });
+    }
+}
