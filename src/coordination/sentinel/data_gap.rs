@@ -71,5 +71,8 @@ fn is_empty(master: &Master, replica: &Server) -> bool {
     }
     // A sentinel that has started after the master's failure cannot know that the master was empty too.
     let is_unexplained = own.info_at.is_none() && !info.has_data() && has_unknown_offset(info);
-    is_unexplained || running_replicas(master).chain([own]).any(|other| lacks_data_of(info, &other.info))
+    // A loading master may have an old snapshot, whose keys this replica has since deleted on its behalf.
+    let may_load_old_keys = own.info.is_loading && info.replid == own.info.replid2 && info.offset > 1;
+    let mut others = running_replicas(master).chain((!may_load_old_keys).then_some(own));
+    is_unexplained || others.any(|other| lacks_data_of(info, &other.info))
 }

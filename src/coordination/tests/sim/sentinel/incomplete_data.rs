@@ -132,6 +132,21 @@ fn empty_replica_replaces_a_master_that_has_deleted_its_keys() {
     assert_promoted(&mut world, 1);
 }
 
+/// The sentinels have never seen the replica with keys, and count the loading master as down.
+#[test]
+fn empty_replica_that_has_followed_the_master_replaces_it_during_a_load() {
+    let mut world = World::formed(2, 3, 0);
+    world.servers[1].delete_keys();
+    for sentinel in 0..3 {
+        restart(&mut world, 2 + sentinel);
+        set(&mut world, sentinel, "master-reboot-down-after-period", "500");
+    }
+    world.run(5_000);
+    world.servers[0].loads_until = world.now + 60_000;
+    restart(&mut world, 0);
+    assert_promoted(&mut world, 1);
+}
+
 #[test]
 fn replica_that_skipped_a_command_is_promoted_only_on_command() {
     let mut world = World::formed(3, 3, 0);

@@ -38,8 +38,7 @@ pub struct Server {
     /// offset.
     pub restores_offset: bool,
     pub writes: Vec<u64>,
-    /// The number of writes whose keys have been deleted.
-    deleted: usize,
+    reports_keys: bool,
     run_id: RunId,
     pub replid: RunId,
     replid2: RunId,
@@ -86,7 +85,7 @@ impl Server {
             has_old_snapshot: false,
             restores_offset: true,
             writes: Vec::new(),
-            deleted: 0,
+            reports_keys: true,
             run_id: RunId::random(rng),
             replid: RunId::random(rng),
             replid2: RunId::ZERO,
@@ -176,9 +175,9 @@ impl Server {
         self.is_up && self.master.is_none() && self.failover.is_none() && now >= self.loads_until
     }
 
-    /// Deletes all keys, as FLUSHALL or their expiry does.
+    /// Deletes all present and future keys, as FLUSHALL or their expiry does. The offset is unaffected.
     pub fn delete_keys(&mut self) {
-        self.deleted = self.writes.len();
+        self.reports_keys = false;
     }
 
     fn offset(&self) -> u64 {
@@ -194,8 +193,8 @@ impl Server {
         let mut text = format!("# Server\r\nrun_id:{}\r\n# Replication\r\n", self.run_id);
         let offset = if self.restores_offset || self.has_synced { self.offset() } else { 1 };
         text += &format!("loading:{}\r\n", u8::from(view.now < self.loads_until));
-        if self.writes.len() > self.deleted {
-            text += &format!("db0:keys={},expires=0\r\n", self.writes.len() - self.deleted);
+        if self.reports_keys && !self.writes.is_empty() {
+            text += &format!("db0:keys={},expires=0\r\n", self.writes.len());
         }
         if self.master.is_none() && self.lease.is_monitored(Millis(view.clock)) {
             text += &format!("sentinel_lease:{}\r\n", if self.lease.is_on() { "held" } else { "off" });
