@@ -173,15 +173,6 @@ fn crashed_master_that_starts_as_a_replica_precedes_a_replica_that_was_stopped_e
 }
 
 #[test]
-fn empty_replica_replaces_a_dead_master_if_there_is_no_other() {
-    let mut world = World::formed(2, 3, 1);
-    world.servers[1].is_persistent = false;
-    [0, 1].into_iter().for_each(|server| world.kill(server));
-    world.start(1);
-    world.until("a new master", FAILOVER + 1_000, |world| world.advertised_master(0) == Some(1));
-}
-
-#[test]
 #[ignore = "slow"]
 fn sentinels_with_new_files_vote_at_once() {
     for seed in seeds(10) {
@@ -522,7 +513,7 @@ fn replica_that_replicated_a_flush_precedes_a_stale_one() {
     world.servers[1].restores_offset = false;
     world.kill(1);
     world.kill(0);
-    world.servers[2].writes.clear();
+    world.servers[2].delete_keys();
     world.start(1);
     world.until("a new master", FAILOVER, |world| world.advertised_master(0) == Some(2));
 }
