@@ -49,7 +49,7 @@ fn lost_sentinel_lease_is_critical() {
         let dir = TempDir::new();
         let config = format!(
             "bind 127.0.0.1\ndir {}\nsentinel monitor m 127.0.0.1 {} 2\n\
-             sentinel down-after-milliseconds m 1000\nsentinel lease m yes\n",
+             sentinel down-after-milliseconds m 1000\n",
             dir.path().display(),
             master.port
         );

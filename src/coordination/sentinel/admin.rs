@@ -10,7 +10,7 @@ use redstart_base::num;
 
 use super::core::{Action, Address, Facts, Level, Purpose, Refusal, Sentinel, SimulatedFailure};
 use super::instance::{InstanceId, Key, Master};
-use super::settings::bad_value;
+use super::settings::{LeaseMode, bad_value};
 
 const NO_MASTER: &str = "ERR No such master with that name";
 const DENIED: &str = "ERR Reconfiguration of scripts path is denied for security reasons. To allow it, start the \
@@ -167,13 +167,7 @@ impl Sentinel {
             b"master-reboot-down-after-period" | b"primary-reboot-down-after-period" => {
                 config.reboot_down_after = number(0)?;
             }
-            b"lease" => {
-                config.lease = match value.to_ascii_lowercase().as_slice() {
-                    b"yes" => true,
-                    b"no" => false,
-                    _ => return Err(bad_value("SET", value, &option)),
-                };
-            }
+            b"lease" => config.lease = LeaseMode::parse(value).ok_or_else(|| bad_value("SET", value, &option))?,
             b"notification-script" => config.notification_script = script("Notification")?,
             b"client-reconfig-script" => config.client_reconfig_script = script("Client reconfiguration")?,
             b"auth-pass" => config.auth_pass = text(),

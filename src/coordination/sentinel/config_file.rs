@@ -14,6 +14,7 @@ use redstart_base::quote;
 
 use super::core::{Address, Facts, Sentinel};
 use super::instance::{Key, Master};
+use super::settings::LeaseMode;
 use crate::repl::group;
 
 /// The id of an acknowledgement group is stored as the new name of this command, which does not exist. Redis and Valkey
@@ -163,7 +164,9 @@ impl Sentinel {
             (b"client-reconfig-script", [path]) => {
                 config.client_reconfig_script = program(path, "Client reconfiguration")?;
             }
-            (b"lease", [arg]) => config.lease = parse_yes_no(arg, "lease option")?,
+            (b"lease", [arg]) => {
+                config.lease = LeaseMode::parse(arg).ok_or("Please specify auto, yes or no for the lease option.")?;
+            }
             (b"auth-pass", [arg]) => config.auth_pass = Some(arg.clone()),
             (b"auth-user", [arg]) => config.auth_user = Some(arg.clone()),
             (b"master-reboot-down-after-period" | b"primary-reboot-down-after-period", [ms]) => {
@@ -255,8 +258,9 @@ impl Sentinel {
                 lines.add(option, &[name, value]);
             }
         }
-        if config.lease {
-            lines.add("lease", &[name, b"yes"]);
+        // The default is not written, because Redis refuses a file with this option.
+        if config.lease != LeaseMode::Auto {
+            lines.add("lease", &[name, config.lease.name().as_bytes()]);
         }
         lines.add("config-epoch", &[name, master.config_epoch.to_string().as_bytes()]);
         lines.add("leader-epoch", &[name, master.vote.epoch.to_string().as_bytes()]);

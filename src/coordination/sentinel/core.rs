@@ -217,11 +217,6 @@ impl Sentinel {
         self.tilt_since
     }
 
-    /// Returns true if this sentinel is configured to grant a write lease to any of its masters.
-    pub fn grants_leases(&self) -> bool {
-        self.masters.values().any(|master| master.config.lease)
-    }
-
     pub fn is_unsaved(&self) -> bool {
         self.is_unsaved
     }

@@ -11,6 +11,7 @@ use super::data_gap::DataGap;
 use super::instance::{InstanceId, Key, Master, Peer, Role, Server};
 use super::instance_link::Rejection;
 use super::recency::{DataOrigin, data_origin};
+use super::settings::LeaseMode;
 
 /// How long a SENTINEL DOCTOR diagnosis must stay the same before it is logged. The delay hides the failures that every
 /// check reports briefly at startup.
@@ -221,7 +222,7 @@ impl Sentinel {
         let guarantee = self.find_master(name).and_then(|key| self.guarantee_report(key));
         text += &match self.lease_status(master).strip_prefix("off: ") {
             _ if guarantee.is_some() => format!("\n{}", guarantee.unwrap_or_default()),
-            _ if !master.config.lease => String::new(),
+            _ if !master.is_lease_noteworthy() => String::new(),
             Some(why) => format!(
                 "\n\
                  The old master would accept writes until it learns of the failover, because it has no lease: \
@@ -247,7 +248,7 @@ impl Sentinel {
                  master has will be lost."
             );
         }
-        if let Some(best) = best.filter(|best| master.config.lease && best.lacks_leases) {
+        if let Some(best) = best.filter(|best| master.config.lease == LeaseMode::Yes && best.lacks_leases) {
             let best = self.display_address(&best.server.address);
             text += &format!(
                 "\n\

@@ -3,7 +3,7 @@
 //! Casts and counts votes, and detects when an election is decided.
 //!
 //! Invariants: a sentinel votes once per master and epoch, and the vote is on disk before it is sent. A sentinel
-//! that grants no leases also votes if the write fails, as in Redis.
+//! without `lease yes` also votes if the write fails, as in Redis.
 //!
 //! Counterpart in C Redis: `sentinelVoteLeader`, `sentinelGetLeader`.
 
@@ -15,6 +15,7 @@ use super::core::{Action, Facts, Level, Purpose, Sentinel};
 use super::fail_point::FailPoint;
 use super::failover::State;
 use super::instance::{FailoverBackoff, Key, Master, Vote};
+use super::settings::LeaseMode;
 
 /// The maximum random delay added to the failover backoff after this sentinel votes, so that the sentinels do not all
 /// start a failover at once.
@@ -48,10 +49,16 @@ impl Master {
 }
 
 impl Sentinel {
-    /// Returns false while a sentinel that grants leases cannot write sentinel.conf. It would forget its vote in a
+    /// Returns true if a master has `lease yes`, whose guarantee depends on the saved votes. The default must not
+    /// let full disks prevent a failover.
+    pub fn needs_saved_votes(&self) -> bool {
+        self.masters.values().any(|master| master.config.lease == LeaseMode::Yes)
+    }
+
+    /// Returns false while a sentinel with `lease yes` cannot write sentinel.conf. It would forget its vote in a
     /// restart, and could then vote twice in one epoch.
     pub fn may_vote(&self) -> bool {
-        !self.is_unsaved || !self.grants_leases()
+        !self.is_unsaved || !self.needs_saved_votes()
     }
 
     /// Handles the result of a write of sentinel.conf. If this sentinel may no longer vote, it withdraws from its own

@@ -50,6 +50,8 @@ pub struct Info {
     /// True if a sentinel has offered this master a write lease, or if its lease file says that it needed one before a
     /// restart.
     pub uses_lease: bool,
+    /// True if the server understands the lease commands of `lease auto`.
+    pub supports_auto_lease: bool,
     /// The state of a server that has `min-replicas-to-ack` set, and why it says that the guarantee does not hold.
     pub ack_report: Option<Report>,
     pub ack_problem: Option<String>,
@@ -87,6 +89,7 @@ impl Default for Info {
             is_stopping: false,
             has_skipped: false,
             uses_lease: false,
+            supports_auto_lease: false,
             ack_report: None,
             ack_predecessor: None,
             ack_problem: None,
@@ -136,6 +139,7 @@ impl Info {
                 b"ack_guarantee_reason" => info.ack_problem = Some(string()),
                 b"presync_copy_path" => info.presync_copy = Some(string()),
                 b"presync_copy_keys_missing" if value == b"0" => info.presync_copy = None,
+                b"lease_protocol" => info.supports_auto_lease = number() >= 2,
                 b"sentinel_lease" => info.uses_lease = true,
                 b"sentinel_lease_reason" => info.uses_lease = value != NOT_OFFERED.as_bytes(),
                 _ if name.starts_with(b"db") => info.keys = info.keys.saturating_add(keys(value).unwrap_or(0)),

@@ -16,6 +16,7 @@ use super::info::Info;
 use super::instance_link::InstanceLinkKey;
 use super::reconfirm::{EpochConflict, Reconfirmation};
 use super::renewal::Grants;
+use super::settings::LeaseMode;
 use crate::repl::group::GroupId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -124,8 +125,7 @@ pub struct MasterConfig {
     pub client_reconfig_script: Option<String>,
     pub auth_user: Option<Vec<u8>>,
     pub auth_pass: Option<Vec<u8>>,
-    /// Whether this sentinel grants the master a write lease (`sentinel lease NAME yes`).
-    pub lease: bool,
+    pub lease: LeaseMode,
     /// `master-reboot-down-after-period`; 0 means that a restart alone does not count as a failure.
     pub reboot_down_after: i64,
     /// The `rename-command` entries, keyed by lowercase command name: the name as configured, and the name that the

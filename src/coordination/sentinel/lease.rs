@@ -6,10 +6,10 @@
 //! ([`Lease::candidates`]).
 //!
 //! The lease is disabled automatically when a sentinel that grants no leases is present, or when most sentinels have
-//! left.
+//! left. Under `lease auto` it also ends when the sentinels seem to be gone.
 //!
-//! Invariants: a grant runs from a timestamp that this server issued, so no two clocks are compared. A sentinel grants
-//! to one server at a time, so two servers never hold a majority at the same time.
+//! Invariants: a grant runs from a timestamp that this server issued, so no two clocks are compared. A sentinel with
+//! `lease yes` grants to one server at a time, so two servers never hold a majority at the same time.
 //!
 //! Counterpart in C Redis: none.
 
@@ -30,9 +30,15 @@ const PROMOTION_MS: i64 = 30_000;
 /// How long a master waits for its first write lease after a restart or a promotion, before it accepts writes without
 /// one.
 const FIRST_LEASE_MS: i64 = 60_000;
-/// How long a restarted master waits for a sentinel that grants write leases to connect. Applies if the lease file,
-/// which records that the master needs a lease, may belong to another server. Sentinels reconnect every second.
+/// How long a restarted master waits for a sentinel that grants write leases to connect. Applies under `lease auto`,
+/// and if the lease file may belong to another server. Sentinels reconnect every second.
 const UNCONFIRMED_MS: i64 = 1_500;
+/// For this long after a restart, writes wait instead of failing, because the sentinels reconnect one by one.
+const RECONNECT_MS: i64 = 3_000;
+/// The minimum time for which the replicas must follow a master without a lease before the sentinels count as gone.
+const ABANDONED_MS: i64 = 60_000;
+/// A running server notices the expiry of its lease within this time, which is a little more than one timer period.
+const JUST_EXPIRED_MS: i64 = 150;
 /// The maximum number of sentinels that a master tracks. Bounds the memory that clients can occupy with invented
 /// sentinel ids.
 const SENTINELS_MAX: usize = 100;
@@ -40,6 +46,9 @@ const SENTINELS_MAX: usize = 100;
 /// last renewal. That timestamp is already one or two periods old when it arrives.
 const LATE_PERIODS: i64 = 5;
 
+/// The first sentence of the lease file, for `lease yes` and for `lease auto`.
+const STRICT_HEADING: &str = "After a restart this master waits for a lease from its sentinels.\n";
+const AUTO_HEADING: &str = "After a restart this master waits briefly for its sentinels.\n";
 /// Delimiters of the list of promotable replicas in the lease file, so that a truncated list is detected.
 const LIST_START: &str = "replicas ";
 const LIST_END: &str = " end\n";
@@ -99,6 +108,8 @@ pub struct Lease {
     /// number of sentinels that it reported.
     promotion: Option<(Millis, usize)>,
     term: Term,
+    /// True if none of the sentinels that were present at the last renewal has `lease yes`.
+    is_auto: bool,
     pub(super) fail_point: Option<FailPoint>,
 }
 
@@ -110,6 +121,7 @@ impl Default for Lease {
             hellos: BTreeMap::new(),
             promotion: None,
             term: Term::default(),
+            is_auto: false,
             fail_point: None,
         }
     }
@@ -119,7 +131,10 @@ impl Lease {
     /// Restores the lease state of a restarted master from the output of [`Lease::to_file`]. The master may have been
     /// replaced while it was down, so it first waits for a write lease. If `is_confirmed` is false, the file may belong
     /// to another server. The file then applies only if a sentinel that grants leases connects within `UNCONFIRMED_MS`.
+    /// The same holds for a file of `lease auto`, because the sentinels may have been retired in the meantime.
     pub fn resume(now: Millis, text: &str, is_confirmed: bool) -> Lease {
+        let is_auto = Lease::is_auto_file(text);
+        let is_confirmed = is_confirmed && !is_auto;
         let list = text.strip_suffix(LIST_END).and_then(|text| text.rsplit('\n').next()?.strip_prefix(LIST_START));
         let term = Term {
             since: Some(now),
@@ -129,7 +144,12 @@ impl Lease {
             is_unconfirmed: !is_confirmed,
             ..Term::default()
         };
-        Lease { off: None, term, ..Lease::default() }
+        Lease { off: None, term, is_auto, ..Lease::default() }
+    }
+
+    /// Returns true if `text` is the lease file of a master whose sentinels have `lease auto`.
+    pub fn is_auto_file(text: &str) -> bool {
+        text.starts_with(AUTO_HEADING)
     }
 
     /// Returns the text of the lease file, from which a restarted master learns that it needs a write lease. Returns
@@ -143,7 +163,7 @@ impl Lease {
                 let all: Vec<&str> = all.iter().map(String::as_str).collect();
                 format!("{LIST_START}{}{LIST_END}", all.join(" "))
             });
-            format!("After a restart this master waits for a lease from its sentinels.\n{}", list.collect::<String>())
+            format!("{}{}", if self.is_auto { AUTO_HEADING } else { STRICT_HEADING }, list.collect::<String>())
         })
     }
 
@@ -167,10 +187,15 @@ impl Lease {
         self.is_held(now) && (is_renewed || self.fails_at(FailPoint::IgnoresLateRenewals))
     }
 
-    /// Returns true while a restarted master briefly waits for a sentinel to confirm that it needs a write lease. Until
-    /// then, the only evidence is a lease file that may belong to another server.
-    pub fn is_unconfirmed(&self) -> bool {
-        self.term.is_unconfirmed
+    /// Returns true if the master has restarted so recently that running sentinels may not have reconnected yet.
+    pub fn awaits_reconnection(&self, now: Millis) -> bool {
+        self.term.is_restarted && self.term.since.is_some_and(|since| now.since(since) < RECONNECT_MS)
+    }
+
+    /// Returns false if the lease has only just expired or no replica could be promoted, so that a failover is
+    /// unlikely to have happened.
+    pub fn may_be_replaced(&self, now: Millis) -> bool {
+        !self.is_held(now.plus(-JUST_EXPIRED_MS)) && self.candidates().is_none_or(|all| !all.is_empty())
     }
 
     /// Returns true if sentinels monitor this master, or have granted it a write lease before.
@@ -194,6 +219,17 @@ impl Lease {
             self.start_term(now, reason);
         }
         is_due
+    }
+
+    /// Ends a lease of `lease auto` if all failover candidates have followed this master since `covered_since`, long
+    /// after the lease expired. Running sentinels would have promoted one of them by then. Returns true if it ended.
+    pub fn end_if_abandoned(&mut self, now: Millis, covered_since: Millis) -> bool {
+        let limit = self.grantors.values().map(|grantor| grantor.last.ms).fold(ABANDONED_MS, i64::max);
+        let is_abandoned = self.is_auto && now.since(covered_since) >= limit;
+        if is_abandoned {
+            self.start_term(now, OffReason::Abandoned);
+        }
+        is_abandoned
     }
 
     /// Handles REPLICAOF NO ONE. The server may be a master already (`was_master`): a master that was replaced but not
@@ -270,8 +306,22 @@ impl Lease {
                     grantor.granted_until = grantor.granted_until.max(Some(granted.plus(renewal.ms)));
                     grantor.on_time_until = grantor.on_time_until.max(Some(late_at));
                 }
+                self.shorten_grant(now, renewal);
                 self.update(now);
             }
+        }
+    }
+
+    /// Cuts an earlier grant to the duration in `renewal`. After `down-after-milliseconds` has been lowered, the
+    /// sentinel could otherwise replace this master while the lease is still valid.
+    fn shorten_grant(&mut self, now: Millis, renewal: &Renewal) {
+        let Some(grantor) = self.grantors.get_mut(&renewal.sentinel).filter(|_| renewal.ms > 0) else { return };
+        let limit = Some(now.plus(renewal.ms));
+        if grantor.granted_until > limit {
+            grantor.granted_until = limit;
+            grantor.on_time_until = grantor.on_time_until.min(Some(now.plus(LATE_PERIODS * period(renewal.ms))));
+            // `update` computes both again from the grants.
+            (self.term.until, self.term.on_time_until) = (None, None);
         }
     }
 
@@ -301,6 +351,8 @@ impl Lease {
             let oldest = self.grantors.iter().min_by_key(|(_, grantor)| grantor.seen_at).map(|(id, _)| id.clone());
             oldest.and_then(|id| self.grantors.remove(&id));
         }
+        let is_auto = self.present(now).all(|grantor| grantor.last.is_auto);
+        self.is_auto = is_auto;
     }
 
     fn present(&self, now: Millis) -> impl Iterator<Item = &Grantor> {

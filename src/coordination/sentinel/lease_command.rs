@@ -3,6 +3,7 @@
 //! This module only encodes and decodes. `lease` and `renewal` implement the protocol.
 //!
 //! Invariants: the encoding does not change, because servers and sentinels of the previous release may be in the group.
+//! Only a server that reports `lease_protocol` in INFO is sent the argument `auto`.
 //!
 //! Counterpart in C Redis: none.
 
@@ -10,6 +11,8 @@ use redstart_base::num;
 
 /// The word that is sent in place of the timestamp argument to mark a [`LeaseCommand::Promote`].
 const NEXT: &str = "next";
+/// The optional last argument of a renewal from a sentinel with `lease auto`.
+const AUTO: &str = "auto";
 const ON: &str = "on";
 const RESTARTED: &str = "back";
 /// A marker in the list of sentinel ids in the FAILOVER LEASE reply, meaning that the master holds the write lease.
@@ -41,6 +44,8 @@ pub struct Renewal {
     pub(crate) non_granting: Vec<String>,
     /// The replicas that could be promoted in a failover, as `host:port`.
     pub(crate) replicas: Vec<String>,
+    /// True if the sentinel has `lease auto`. The master then does not depend on sentinels that seem to be gone.
+    pub(crate) is_auto: bool,
 }
 
 impl LeaseCommand {
@@ -52,7 +57,12 @@ impl LeaseCommand {
         match args {
             [off] if off.eq_ignore_ascii_case(b"off") => Some(LeaseCommand::Off),
             [sentinel] => string(sentinel).map(LeaseCommand::Leave),
-            [sentinel, ms, stamp, sentinels, non_granting, replicas] => {
+            [sentinel, ms, stamp, sentinels, non_granting, replicas, mode @ ..] => {
+                let is_auto = match mode {
+                    [] => false,
+                    [mode] if *mode == AUTO.as_bytes() => true,
+                    _ => return None,
+                };
                 let is_promotion = *stamp == NEXT.as_bytes();
                 let renewal = Renewal {
                     sentinel: string(sentinel)?,
@@ -61,6 +71,7 @@ impl LeaseCommand {
                     sentinels: number(sentinels)? as usize,
                     non_granting: list(non_granting)?,
                     replicas: list(replicas)?,
+                    is_auto,
                 };
                 Some(if is_promotion { LeaseCommand::Promote(renewal) } else { LeaseCommand::Renew(renewal) })
             }
@@ -73,7 +84,8 @@ impl LeaseCommand {
         let list = |all: &[String]| if all.is_empty() { "-".to_string() } else { all.join(",") };
         let encode = |it: &Renewal, stamp: String| {
             let (ms, sentinels) = (it.ms.to_string(), it.sentinels.to_string());
-            vec![it.sentinel.clone(), ms, stamp, sentinels, list(&it.non_granting), list(&it.replicas)]
+            let args = [it.sentinel.clone(), ms, stamp, sentinels, list(&it.non_granting), list(&it.replicas)];
+            args.into_iter().chain(it.is_auto.then(|| AUTO.to_string())).collect()
         };
         let args = match self {
             LeaseCommand::Renew(renewal) => encode(renewal, renewal.stamp.to_string()),
@@ -99,6 +111,8 @@ pub enum OffReason {
     /// An administrator ran FAILOVER LEASE OFF.
     Command,
     TimedOut,
+    /// Most sentinels have long been absent, and no failover has happened.
+    Abandoned,
 }
 
 /// The text of [`OffReason::NotOffered`]. A sentinel that finds it in a master's INFO knows that the master uses no
@@ -115,6 +129,7 @@ impl std::fmt::Display for OffReason {
             OffReason::Disabled(id) => write!(f, "leases are disabled on sentinel {id}"),
             OffReason::Command => write!(f, "an administrator ran FAILOVER LEASE OFF"),
             OffReason::TimedOut => write!(f, "no majority of the sentinels has granted one within a minute"),
+            OffReason::Abandoned => write!(f, "most sentinels are gone, and all replicas still follow this master"),
         }
     }
 }
@@ -170,6 +185,14 @@ mod tests {
         for malformed in ["s1 1", "s1 x 1 3 - -", "s1 1 -1 3 - -"] {
             assert_eq!(parse(malformed), None);
         }
+    }
+
+    #[test]
+    fn lease_command_accepts_only_auto_as_its_mode() {
+        let command = parse("s1 900 5 3 - - auto").unwrap();
+        assert!(matches!(&command, LeaseCommand::Renew(renewal) if renewal.is_auto));
+        assert_eq!(command.to_request().join(&b' '), b"FAILOVER LEASE s1 900 5 3 - - auto");
+        assert_eq!((parse("s1 900 5 3 - - yes"), parse("s1 900 5 3 - - auto auto")), (None, None));
     }
 
     #[test]

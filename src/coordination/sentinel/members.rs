@@ -10,6 +10,7 @@ use super::core::{Action, Address, Facts, Level, Purpose, Sentinel};
 use super::doctor::Health;
 use super::instance::{InstanceId, Key, Master, MasterConfig, Peer, Replica, Role, Server, Vote};
 use super::renewal::Grants;
+use super::settings::LeaseMode;
 
 impl Sentinel {
     pub(super) fn add_master(
@@ -36,7 +37,7 @@ impl Sentinel {
             client_reconfig_script: None,
             auth_user: None,
             auth_pass: None,
-            lease: false,
+            lease: LeaseMode::Auto,
             reboot_down_after: 0,
             renamed: BTreeMap::new(),
         };

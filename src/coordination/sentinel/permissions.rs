@@ -82,7 +82,9 @@ impl Sentinel {
                 _ => format!("+{command}"),
             },
             _ => {
-                link.denials.rules.remove(command);
+                if link.denials.rules.remove(command).is_some() && command == "failover" {
+                    self.retry_lease(instance);
+                }
                 return;
             }
         };

@@ -1,13 +1,15 @@
-//! The sentinel's side of fencing: the leases that it grants to masters with `sentinel lease NAME yes`.
+//! The sentinel's side of fencing: the leases that it grants to masters.
 //!
-//! Renews the current master's grant, and grants to no other server until that grant has expired. The master's side is
-//! in `lease`.
+//! Renews the current master's grant. With `lease yes`, it grants to no other server until that grant has expired, and a
+//! failover waits for that. With `lease auto` nothing waits: a master that is cut off has stopped its writes long
+//! before it counts as down. The master's side is in `lease`.
 //!
 //! On the master, a grant runs from the timestamp that the master sent; on the sentinel, from the arrival of that
 //! timestamp. It therefore never expires on the sentinel first, provided that no clock drifts by more than 1.5 %.
 //!
-//! Invariants: for each master name, at most one server at a time holds this sentinel's grant. Each hello to a server
-//! is preceded by a lease command, because otherwise a master disables its lease.
+//! Invariants: for each master name with `lease yes`, at most one server at a time holds this sentinel's grant. Each
+//! hello to a master is preceded by a lease command, because otherwise a master disables its lease. With `lease auto`,
+//! a server whose INFO shows no lease support is sent no lease command.
 //!
 //! Counterpart in C Redis: none.
 
@@ -19,14 +21,15 @@ use redstart_base::resp::reader::Element;
 use super::core::{Address, Facts, Level, Sentinel};
 use super::fail_point::FailPoint;
 use super::failover::Failover;
-use super::instance::{InstanceId, Key, Master, Peer, Replica, Role};
+use super::instance::{InstanceId, Key, Master, Peer, Replica, Role, Server};
 use super::instance_link::PendingRequest;
 use super::lease;
 use super::lease_command::{LeaseCommand, Renewal, Status};
+use super::settings::LeaseMode;
 
 /// The interval between FAILOVER LEASE commands while the master has no valid write lease grant from this sentinel.
 const URGENT_MS: i64 = 100;
-/// The interval at which a sentinel with `lease no` reports this setting to a master that uses a write lease.
+/// The interval at which a sentinel that offers no lease reports this to a master that uses a write lease.
 const DISABLED_MS: i64 = 1_000;
 /// The write lease state that a master reports is logged only after it has lasted this long.
 const LOG_DELAY_MS: i64 = 15_000;
@@ -35,6 +38,11 @@ const ELECTION_MS: i64 = 3_000;
 /// If a leader election announces no new master, the sentinels withhold the old master's write lease this much longer,
 /// to have time to confirm that master in a new epoch (see `reconfirm`).
 const RECONFIRM_MS: i64 = 500;
+/// With a shorter `down-after-milliseconds`, `lease auto` grants nothing, because the lease of a healthy master could
+/// expire between two renewals.
+const MIN_AUTO_DOWN_AFTER_MS: i64 = 1_000;
+
+const NO_REPLY: &str = "the master has not replied yet";
 
 type Endpoint = (IpAddr, u16);
 
@@ -55,7 +63,8 @@ enum Reported {
 
 #[derive(Clone, Debug)]
 pub struct Grants {
-    /// The server that may still hold a write lease granted by this sentinel, and until when.
+    /// The last server to which this sentinel has granted a write lease, and when all its grants have expired. Only
+    /// `lease yes` waits for that, but the setting can change while a grant is valid.
     granted: Option<(Endpoint, Millis)>,
     /// The timestamp from the last reply to FAILOVER LEASE: the server that sent it, its value and its arrival time.
     timestamp: Option<(Endpoint, i64, Millis)>,
@@ -122,6 +131,41 @@ fn lease_with_drift_ms(master: &Master) -> i64 {
     ms + ms / 32 + 1
 }
 
+impl Master {
+    /// Returns the reason why this sentinel grants no lease to one of the group's servers, if there is one.
+    fn lease_obstacle(&self, server: &Server) -> Option<&'static str> {
+        match self.config.lease {
+            LeaseMode::Yes => None,
+            LeaseMode::No => Some("leases are disabled on this sentinel"),
+            LeaseMode::Auto if server.info_at.is_none() => Some(NO_REPLY),
+            LeaseMode::Auto if !server.info.supports_auto_lease => Some("the master does not support 'lease auto'"),
+            // Such a master loses no acknowledged write, so a lease could only stop it needlessly.
+            LeaseMode::Auto if self.is_ack_group() => Some("min-replicas-to-ack protects the writes instead"),
+            LeaseMode::Auto if self.config.down_after < MIN_AUTO_DOWN_AFTER_MS => {
+                Some("down-after-milliseconds is less than 1000")
+            }
+            LeaseMode::Auto => None,
+        }
+    }
+
+    fn offers_lease_to(&self, server: &Server) -> bool {
+        self.lease_obstacle(server).is_none()
+    }
+
+    /// Returns true if SENTINEL DOCTOR should describe the lease. With `lease auto`, it does so only if the group is
+    /// large enough for a lease and the master reports that it has none.
+    pub(super) fn is_lease_noteworthy(&self) -> bool {
+        let is_missing = !self.peers.is_empty() && matches!(self.grants.reported, Reported::Off(_));
+        self.config.lease == LeaseMode::Yes || self.offers_lease_to(&self.server) && is_missing
+    }
+
+    /// Returns true if the server may be sent FAILOVER LEASE. Until the first INFO of a connection, it may have been
+    /// replaced by a Redis server, which would count an error.
+    fn may_ask(&self, server: &Server) -> bool {
+        self.config.lease == LeaseMode::Yes || server.is_info_current
+    }
+}
+
 impl Sentinel {
     /// Returns the server that should hold the write lease: the master, or during a failover the promoted replica.
     fn holder(master: &Master, key: Key) -> InstanceId {
@@ -129,13 +173,22 @@ impl Sentinel {
         promoted.map_or(InstanceId::Master(key), |replica| InstanceId::Replica(key, replica))
     }
 
-    /// Returns true if FAILOVER LEASE should be sent to the master. With `lease no`, it is sent only to end a write
-    /// lease that the master is still using.
-    fn sends_lease_commands(&self, master: &Master, key: Key) -> bool {
-        let uses_lease = self.server(Sentinel::holder(master, key)).is_some_and(|server| server.info.uses_lease);
+    fn holding_server(master: &Master) -> &Server {
+        let promoted = master.failover.as_ref().filter(|failover| failover.is_promoted()).and_then(|it| it.promoted);
+        promoted.and_then(|key| master.replicas.get(&key)).map_or(&master.server, |replica| &replica.server)
+    }
+
+    fn offers_lease(master: &Master) -> bool {
+        master.offers_lease_to(Sentinel::holding_server(master))
+    }
+
+    /// Returns true if FAILOVER LEASE should be sent to the master. A sentinel that offers no lease sends it only to end
+    /// one that the master is still using.
+    fn sends_lease_commands(master: &Master) -> bool {
+        let server = Sentinel::holding_server(master);
         match master.grants.reported {
             Reported::Unsupported => false,
-            Reported::Nothing => master.config.lease || uses_lease,
+            Reported::Nothing => master.may_ask(server) && (master.offers_lease_to(server) || server.info.uses_lease),
             Reported::On | Reported::Off(_) => true,
         }
     }
@@ -146,17 +199,36 @@ impl Sentinel {
         let Some(master) = self.masters.get_mut(&key) else { return };
         if Sentinel::holder(master, key) == instance {
             master.grants.reset();
-            return self.renew_now(facts, key);
-        }
-        if let InstanceId::Replica(_, replica) = instance {
+        } else if let InstanceId::Replica(_, replica) = instance {
             master.replicas.entry(replica).and_modify(|replica| replica.lacks_leases = false);
         }
-        self.offer_without_grant(instance);
+        self.send_lease_command(facts, instance);
+        // The writes of a restarted master wait for the lease, so the INFO must not wait for the next timer tick.
+        let master = &self.masters[&key];
+        if self.server(instance).is_some_and(|server| master.offers_lease_to(server) && !master.may_ask(server)) {
+            self.request_info(facts, instance);
+        }
+    }
+
+    /// Offers the lease again to a server that has refused it for lack of a permission.
+    pub(super) fn retry_lease(&mut self, instance: InstanceId) {
+        let Some(master) = self.masters.get_mut(&instance.master()) else { return };
+        if Sentinel::holder(master, instance.master()) == instance {
+            if master.grants.reported == Reported::Unsupported {
+                master.grants.reset();
+            }
+        } else if let InstanceId::Replica(_, replica) = instance {
+            master.replicas.entry(replica).and_modify(|replica| replica.lacks_leases = false);
+        }
     }
 
     /// Sends FAILOVER LEASE before a hello message. A master stops requiring a write lease when a sentinel sends it
     /// hello messages without FAILOVER LEASE.
     pub(super) fn before_hello(&mut self, facts: &Facts, instance: InstanceId) {
+        self.send_lease_command(facts, instance);
+    }
+
+    fn send_lease_command(&mut self, facts: &Facts, instance: InstanceId) {
         let master = &self.masters[&instance.master()];
         match Sentinel::holder(master, instance.master()) == instance {
             true => self.renew_now(facts, instance.master()),
@@ -169,10 +241,10 @@ impl Sentinel {
     /// promoted. A replaced master thus learns that one of those servers lacks its writes.
     fn offer_without_grant(&mut self, instance: InstanceId) {
         let master = &self.masters[&instance.master()];
-        if !master.config.lease {
+        let Some(server) = self.server(instance).filter(|it| master.may_ask(it) && master.offers_lease_to(it)) else {
             return;
-        }
-        let mut offer = self.lease_offer(master, 0);
+        };
+        let mut offer = self.lease_offer(master, server, 0);
         match instance {
             InstanceId::Replica(_, key) if !master.replicas[&key].lacks_leases => {
                 let own = self.candidate_name(master, &master.replicas[&key]);
@@ -195,7 +267,7 @@ impl Sentinel {
     pub(super) fn renew(&mut self, facts: &Facts, key: Key) {
         let Some(master) = self.masters.get(&key) else { return };
         let grants = &master.grants;
-        let period = match (master.config.lease, grants.is_valid) {
+        let period = match (Sentinel::offers_lease(master), grants.is_valid) {
             (false, _) => DISABLED_MS,
             (true, false) => URGENT_MS,
             (true, true) => lease::period(lease_ms(master)),
@@ -207,14 +279,15 @@ impl Sentinel {
     }
 
     pub(super) fn renew_now(&mut self, facts: &Facts, key: Key) {
-        let Some(master) = self.masters.get(&key).filter(|master| self.sends_lease_commands(master, key)) else {
+        let Some(master) = self.masters.get(&key).filter(|master| Sentinel::sends_lease_commands(master)) else {
             return;
         };
-        let instance = Sentinel::holder(master, key);
-        let Some(to) = self.server(instance).map(|server| endpoint(&server.address)) else { return };
+        let (instance, server) = (Sentinel::holder(master, key), Sentinel::holding_server(master));
+        let to = endpoint(&server.address);
         let stamp = master.grants.timestamp.filter(|(from, ..)| *from == to && self.may_grant(facts, master, to));
+        let is_exclusive = master.config.lease == LeaseMode::Yes;
         let until = stamp.map(|(_, _, arrival)| arrival.plus(lease_with_drift_ms(master)));
-        let offer = self.lease_offer(master, stamp.map_or(0, |(_, stamp, _)| stamp));
+        let offer = self.lease_offer(master, server, stamp.map_or(0, |(_, stamp, _)| stamp));
         if !self.send_request(
             instance,
             PendingRequest::Lease { is_granted: stamp.is_some() },
@@ -222,7 +295,7 @@ impl Sentinel {
         ) {
             return;
         }
-        let may_overlap = self.fails_at(FailPoint::GrantsToTwoServers);
+        let may_overlap = !is_exclusive || self.fails_at(FailPoint::GrantsToTwoServers);
         let grants = &mut self.masters.get_mut(&key).expect("master was found above").grants;
         (grants.sent_at, grants.awaits_reply) = (Some(facts.now), true);
         if let Some(until) = until {
@@ -235,6 +308,22 @@ impl Sentinel {
 
     fn may_grant(&self, facts: &Facts, master: &Master, to: Endpoint) -> bool {
         let grants = &master.grants;
+        let is_replaced = master.failover.as_ref().is_some_and(|it| !it.is_forced() && !it.is_promoted());
+        let is_down = master.server.down_since.is_some() && endpoint(&master.server.address) == to;
+        let has_open_vote = master.vote.epoch > master.config_epoch && !self.fails_at(FailPoint::GrantsAfterVote);
+        let is_withheld = has_open_vote && grants.withheld.is_some_and(|(from, until)| from == to && facts.now < until);
+        let is_contested = is_replaced || is_withheld;
+        let allows_it = match master.config.lease {
+            LeaseMode::Yes => !is_contested && self.is_grant_exclusive(facts, master, to),
+            // An election without an eligible replica replaces no master.
+            _ => !is_contested || self.select_replica(facts, master).is_none(),
+        };
+        allows_it && !is_down && Sentinel::offers_lease(master)
+    }
+
+    /// Returns true if no other server holds this sentinel's grant, and a restart would not make it forget this one.
+    fn is_grant_exclusive(&self, facts: &Facts, master: &Master, to: Endpoint) -> bool {
+        let grants = &master.grants;
         let is_free = match grants.granted {
             Some((holder, until)) => holder == to || facts.now >= until || self.fails_at(FailPoint::GrantsToTwoServers),
             None if self.fails_at(FailPoint::GrantsRightAfterStart) => true,
@@ -244,13 +333,9 @@ impl Sentinel {
                 grants.is_valid || grants.is_held || is_old || Sentinel::all_follow(master)
             }
         };
-        let is_replaced = master.failover.as_ref().is_some_and(|it| !it.is_forced() && !it.is_promoted());
-        let is_down = master.server.down_since.is_some() && endpoint(&master.server.address) == to;
-        let has_open_vote = master.vote.epoch > master.config_epoch && !self.fails_at(FailPoint::GrantsAfterVote);
-        let is_withheld = has_open_vote && grants.withheld.is_some_and(|(from, until)| from == to && facts.now < until);
         // After a restart, this sentinel would not know a new holder that is missing from sentinel.conf.
         let is_recorded = !self.is_unsaved || grants.granted.is_some_and(|(holder, _)| holder == to);
-        master.config.lease && is_recorded && is_free && !is_replaced && !is_down && !is_withheld
+        is_recorded && is_free
     }
 
     /// Returns true if every replica has reported the replica role since this sentinel started, and this sentinel has
@@ -268,9 +353,10 @@ impl Sentinel {
     /// Stops renewing the master's write lease after this sentinel has voted for a failover.
     pub(super) fn withhold_lease(&mut self, facts: &Facts, key: Key) {
         let master = self.masters.get_mut(&key).expect("master exists");
-        // If this sentinel still reaches the master, withhold the write lease longer: the elected leader first waits
-        // for the last lease granted by this sentinel to expire.
-        let grant_ms = if master.server.down_since.is_some() { 0 } else { lease_with_drift_ms(master) };
+        // If this sentinel still reaches the master, withhold the write lease longer: with `lease yes`, the elected
+        // leader first waits for the last lease granted by this sentinel to expire.
+        let leader_waits = master.config.lease == LeaseMode::Yes && master.server.down_since.is_none();
+        let grant_ms = if leader_waits { lease_with_drift_ms(master) } else { 0 };
         let until = facts.now.plus(grant_ms + ELECTION_MS + RECONFIRM_MS);
         master.grants.withheld = Some((endpoint(&master.server.address), until));
     }
@@ -279,7 +365,7 @@ impl Sentinel {
     /// should have been announced.
     pub(super) fn election_deadline(&self, master: &Master) -> Option<Millis> {
         let grants = &master.grants;
-        let has_open_vote = master.vote.epoch > master.config_epoch && master.config.lease && grants.was_on;
+        let has_open_vote = master.vote.epoch > master.config_epoch && Sentinel::offers_lease(master) && grants.was_on;
         // After a restart the time of this sentinel's vote is unknown, because sentinel.conf stores only its epoch.
         // Measure the election timeout from the start of monitoring instead.
         let over = grants.withheld.map_or(grants.created_at.plus(ELECTION_MS), |(_, until)| until.plus(-RECONFIRM_MS));
@@ -289,17 +375,18 @@ impl Sentinel {
     /// Returns true if the master's write lease has certainly expired, `waited` ms after the election of `epoch`. That
     /// is the case once a full lease duration has passed, or once too few sentinels still renew the lease. Another
     /// sentinel is known to have stopped renewing only if it sees the master down and has voted: without the vote it
-    /// could resume at any moment.
+    /// could resume at any moment. Only `lease yes` makes a failover wait.
     pub(super) fn is_lease_over(&self, master: &Master, epoch: u64, waited: i64) -> bool {
         let is_bound = |peer: &&Peer| {
             peer.sees_master_down && (peer.vote.epoch >= epoch || self.fails_at(FailPoint::TrustsNonVoters))
         };
         let missing = 1 + master.peers.values().filter(is_bound).count();
-        let is_leased = master.config.lease && master.grants.was_on;
+        let is_leased = master.config.lease == LeaseMode::Yes && master.grants.was_on;
         !is_leased || missing > master.peers.len().div_ceil(2) || waited > lease_with_drift_ms(master)
     }
 
-    fn lease_offer(&self, master: &Master, stamp: i64) -> Renewal {
+    fn lease_offer(&self, master: &Master, to: &Server, stamp: i64) -> Renewal {
+        let is_offered = master.offers_lease_to(to);
         let is_non_granting = |peer: &&Peer| peer.supports_leases == Some(false) && peer.down_since.is_none();
         // Replicas that are down are failover candidates too, because they can return and be promoted. A replica with
         // port 0 is no candidate: it is a backup client that used SYNC.
@@ -310,13 +397,14 @@ impl Sentinel {
         let quorum = if self.fails_at(FailPoint::GroupSizeIgnoresQuorum) { 0 } else { master.config.quorum as usize };
         Renewal {
             sentinel: self.id.clone(),
-            ms: if master.config.lease { lease_ms(master) } else { 0 },
+            ms: if is_offered { lease_ms(master) } else { 0 },
             stamp,
             // Report at least `quorum` sentinels, because after losing its configuration file this sentinel may not
             // have discovered the others yet.
             sentinels: (master.peers.len() + 1).max(quorum),
             non_granting: master.peers.values().filter(is_non_granting).map(|peer| peer.id.clone()).collect(),
             replicas: candidates.map(|replica| self.candidate_name(master, replica)).collect(),
+            is_auto: is_offered && master.config.lease == LeaseMode::Auto,
         }
     }
 
@@ -351,19 +439,20 @@ impl Sentinel {
         peers.filter(|peer| peer.id == id).for_each(|peer| peer.supports_leases = Some(supports_leases));
     }
 
-    /// Announces to a server that it is about to be promoted. After an automatic failover, the server must wait for a
-    /// write lease from a majority of the sentinels. After SENTINEL FAILOVER it accepts writes at once, as in Redis,
-    /// because that command must work without a majority.
+    /// Announces to a server that it is about to be promoted. After an automatic failover with `lease yes`, the server
+    /// must wait for a write lease from a majority of the sentinels. Otherwise it accepts writes at once, as in Redis:
+    /// SENTINEL FAILOVER must work without a majority, and the default must not delay a failover.
     pub(super) fn announce_promotion(&mut self, instance: InstanceId) {
         let master = &self.masters[&instance.master()];
-        if !master.config.lease {
+        let Some(server) = self.server(instance).filter(|it| master.may_ask(it) && master.offers_lease_to(it)) else {
             return;
-        }
-        let command = match master.failover.as_ref().is_some_and(Failover::is_forced) {
-            true if self.server(instance).is_some_and(|server| server.role == Role::Master) => LeaseCommand::Off,
+        };
+        let is_forced = master.failover.as_ref().is_some_and(Failover::is_forced);
+        let command = match is_forced || master.config.lease == LeaseMode::Auto {
+            true if server.role == Role::Master => LeaseCommand::Off,
             false if self.fails_at(FailPoint::UnannouncedPromotion) => return,
             false if matches!(master.grants.reported, Reported::On | Reported::Nothing) => {
-                LeaseCommand::Promote(self.lease_offer(master, 0))
+                LeaseCommand::Promote(self.lease_offer(master, server, 0))
             }
             _ => return,
         };
@@ -372,7 +461,7 @@ impl Sentinel {
 
     /// Notifies the master that this sentinel stops monitoring it.
     pub(super) fn send_lease_leave(&mut self, key: Key) {
-        if let Some(master) = self.masters.get(&key).filter(|master| self.sends_lease_commands(master, key)) {
+        if let Some(master) = self.masters.get(&key).filter(|master| Sentinel::sends_lease_commands(master)) {
             let request = LeaseCommand::Leave(self.id.clone()).to_request();
             self.send_request(Sentinel::holder(master, key), PendingRequest::Ignored, request);
         }
@@ -420,13 +509,18 @@ impl Sentinel {
         }
     }
 
-    /// Forgets the write lease granted to a server once it reports the replica role, because a server drops its lease
-    /// when it is demoted.
-    pub(super) fn release_lease(&mut self, instance: InstanceId, role: Role) {
+    /// Handles a server's INFO. Forgets the write lease granted to a replica, because a server drops its lease when it
+    /// is demoted. Sends a master the lease command that had to wait for this INFO. A replaced master gets one each
+    /// time, because it waits only briefly for a sentinel after it has loaded its data.
+    pub(super) fn update_lease_from_info(&mut self, facts: &Facts, instance: InstanceId, role: Role) {
         let Some(from) = self.server(instance).map(|server| endpoint(&server.address)) else { return };
         let Some(master) = self.masters.get_mut(&instance.master()) else { return };
         if role == Role::Replica && master.grants.granted.is_some_and(|(holder, _)| holder == from) {
             master.grants.granted = Some((from, Millis(0)));
+        }
+        let is_due = master.grants.sent_at.is_none() || Sentinel::holder(master, instance.master()) != instance;
+        if role == Role::Master && is_due && master.config.lease != LeaseMode::Yes {
+            self.send_lease_command(facts, instance);
         }
     }
 
@@ -436,14 +530,18 @@ impl Sentinel {
         let Some(master) = self.masters.get(&instance.master()) else { return false };
         let from = self.server(instance).map(|server| endpoint(&server.address));
         let is_promised = |(holder, until): (Endpoint, Millis)| Some(holder) == from && facts.now < until;
-        master.grants.granted.is_some_and(is_promised) && Sentinel::holder(master, instance.master()) != instance
+        master.config.lease == LeaseMode::Yes
+            && master.grants.granted.is_some_and(is_promised)
+            && Sentinel::holder(master, instance.master()) != instance
     }
 
     /// Returns the value of the `lease` field of SENTINEL MASTER.
     pub(crate) fn lease_status(&self, master: &Master) -> String {
+        if let Some(why) = master.lease_obstacle(Sentinel::holding_server(master)) {
+            return format!("off: {why}");
+        }
         match &master.grants.reported {
-            _ if !master.config.lease => "off: leases are disabled on this sentinel".to_string(),
-            Reported::Nothing => "off: the master has not replied yet".to_string(),
+            Reported::Nothing => format!("off: {NO_REPLY}"),
             Reported::Unsupported => {
                 "off: the master does not support leases, or 'auth-user' is not allowed to run FAILOVER".to_string()
             }
@@ -453,7 +551,7 @@ impl Sentinel {
     }
 
     fn log_lease_state(&mut self, facts: &Facts, key: Key) {
-        let Some(master) = self.masters.get_mut(&key).filter(|master| master.config.lease) else { return };
+        let Some(master) = self.masters.get_mut(&key).filter(|master| Sentinel::offers_lease(master)) else { return };
         let grants = &mut master.grants;
         let is_new = grants.reported != Reported::Nothing && grants.reported != grants.logged;
         if !is_new || facts.now.since(grants.reported_since) < LOG_DELAY_MS {
@@ -470,7 +568,8 @@ impl Sentinel {
                 format!("Master '{name}' has a lease: it stops accepting writes as soon as it may have been replaced")
             }
         };
-        self.log(if state == "on" { Level::Notice } else { Level::Warning }, text);
+        let is_unexpected = state != "on" && master.config.lease == LeaseMode::Yes;
+        self.log(if is_unexpected { Level::Warning } else { Level::Notice }, text);
     }
 }
 

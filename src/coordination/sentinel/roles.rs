@@ -69,7 +69,7 @@ impl Sentinel {
             }
         }
         if let Some(role) = role {
-            self.release_lease(instance, role);
+            self.update_lease_from_info(facts, instance, role);
             self.learn_role(facts, instance, role, has_restarted_as_master);
         }
         self.check_master_term(facts, instance.master());

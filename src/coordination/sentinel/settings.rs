@@ -1,4 +1,4 @@
-//! [`Settings`] and [`Times`]: the options that apply to all masters.
+//! [`Settings`], [`Times`] and [`LeaseMode`]: the options of a sentinel.
 //!
 //! `Settings` holds the global directives, and `Times` holds the periods that SENTINEL DEBUG shows and changes.
 //!
@@ -42,6 +42,31 @@ impl Default for Settings {
             deny_scripts_reconfig: true,
             discovery: true,
         }
+    }
+}
+
+/// The value of `sentinel lease NAME`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseMode {
+    /// The default. The lease stops a master that is cut off, but never delays a failover or withholds a vote.
+    Auto,
+    /// Two servers never hold the lease at once, even if a failover or a restarted master has to wait for that.
+    Yes,
+    No,
+}
+
+impl LeaseMode {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            LeaseMode::Auto => "auto",
+            LeaseMode::Yes => "yes",
+            LeaseMode::No => "no",
+        }
+    }
+
+    pub(super) fn parse(arg: &[u8]) -> Option<LeaseMode> {
+        let all = [LeaseMode::Auto, LeaseMode::Yes, LeaseMode::No];
+        all.into_iter().find(|mode| arg.eq_ignore_ascii_case(mode.name().as_bytes()))
     }
 }
 

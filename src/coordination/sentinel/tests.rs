@@ -98,6 +98,22 @@ sentinel leader-epoch other 0";
 }
 
 #[test]
+fn config_stores_the_lease_option_unless_it_is_the_default() {
+    let stored = |sentinel: &Sentinel| sentinel.config_lines().into_iter().find(|it| it.starts_with(b"sentinel lease"));
+    assert_eq!(stored(&read(FILE).unwrap()), None);
+    for (value, is_stored) in [("no", true), ("yes", true), ("auto", false)] {
+        let line = format!("sentinel lease mymaster {value}");
+        let expected = is_stored.then(|| line.clone().into_bytes());
+        assert_eq!(stored(&read(&format!("{FILE}\n{line}")).unwrap()), expected);
+        let mut sentinel = read(&format!("{FILE}\nsentinel lease mymaster yes")).unwrap();
+        sentinel.set(&facts(0), "mymaster", &words(&format!("lease {value}"))).unwrap();
+        assert_eq!(stored(&sentinel), expected);
+        sentinel.on_saved(false, 0);
+        assert_eq!(sentinel.may_vote(), value != "yes", "lease {value} with a full disk");
+    }
+}
+
+#[test]
 fn config_errors_match_redis() {
     let cases = [
         ("monitor m 10.0.0.1 6379 0", "Quorum must be 1 or greater."),

@@ -86,9 +86,9 @@ const TRIAL_WRITE_US: u64 = 60_000_000;
 
 impl SentinelNode {
     /// Returns true if sentinel.conf should be written now to find out whether that still works. Otherwise a sentinel
-    /// that grants leases would learn only in an election that it cannot vote.
+    /// with `lease yes` would learn only in an election that it cannot vote.
     pub(super) fn suspects_full_disk(&mut self, path: &Path, now_us: u64) -> bool {
-        if now_us < self.next_space_check_us || !self.core.grants_leases() {
+        if now_us < self.next_space_check_us || !self.core.needs_saved_votes() {
             return false;
         }
         let is_low = files::available_bytes(path).is_some_and(|bytes| bytes < LOW_SPACE_BYTES);
@@ -120,7 +120,7 @@ impl Server {
             Err(error) if !was_unsaved => log::warn!(
                 "WARNING: Sentinel cannot save its configuration file: {}. {}",
                 reason(error),
-                match node.core.grants_leases() {
+                match node.core.needs_saved_votes() {
                     true =>
                         "This sentinel does not vote, and grants no lease to a new master, until the file can be written.",
                     false => "This sentinel keeps running and will retry the write.",

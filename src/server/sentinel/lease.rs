@@ -33,7 +33,8 @@ use crate::sentinel::lease_file::LeaseFile;
 /// from its replicas.
 const WRITE_WAIT_MS: i64 = 1_000;
 /// The delay before replicas are sent REPLCONF GETACK. GETACK advances the replication offset. If the replicas have
-/// already switched to a new master, that makes this server's history diverge from theirs, so it is not sent at once.
+/// already switched to a new master, that makes this server's history diverge from theirs, so it is not sent at once
+/// after a stall or a restart.
 const GETACK_DELAY_MS: i64 = 300;
 
 pub const NO_LEASE: CmdError = CmdError::Fixed(
@@ -279,11 +280,13 @@ impl Server {
         if core.is_held(now) {
             return;
         }
-        if core.stop_waiting_if_due(now) {
+        let covered_since = self.replication.lease.expired.as_ref().filter(|it| it.is_covered).map(|it| it.since);
+        if core.stop_waiting_if_due(now) || covered_since.is_some_and(|since| core.end_if_abandoned(now, since)) {
             self.replication.update_lease_file(&self.config);
             return self.lease_changed();
         }
-        let may_refuse = !core.is_unconfirmed();
+        let may_refuse = !core.awaits_reconnection(now);
+        let getack_delay = if core.may_be_replaced(now) { GETACK_DELAY_MS } else { 0 };
         if self.replication.lease.expired.is_none() {
             self.pause_clients(PausePurpose::Lease, PauseScope::Writes, Millis(i64::MAX));
             let expired = ExpiredLease { since: now, probe_offset: None, is_covered: false, rejects_writes: false };
@@ -291,7 +294,7 @@ impl Server {
         }
         let Some(expired) = &self.replication.lease.expired else { return };
         let (was_covered, rejects_writes, since) = (expired.is_covered, expired.rejects_writes, expired.since);
-        if expired.probe_offset.is_none() && now.since(since) >= GETACK_DELAY_MS {
+        if expired.probe_offset.is_none() && now.since(since) >= getack_delay {
             let probe_offset = self.probe_replicas();
             self.replication.lease.expired.iter_mut().for_each(|expired| expired.probe_offset = Some(probe_offset));
         }

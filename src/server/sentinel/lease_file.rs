@@ -5,8 +5,8 @@
 //! configuration file, and a snapshot may be old or loaded elsewhere.
 //!
 //! The first line holds the file's own inode number. A copy in a restored directory has a different one, and a file of
-//! release 0.1.0, where leases were the default, has none. Such a file is unconfirmed: it applies only if a sentinel
-//! offers a lease.
+//! `lease auto` or of release 0.1.0 has none. Such a file is unconfirmed: in every release, it applies only if a
+//! sentinel offers a lease.
 //!
 //! Invariants: without the file a master starts without a lease, so a failed write only loses the fencing after a
 //! restart.
@@ -19,6 +19,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use redstart_base::errors::reason;
+use redstart_coordination::sentinel::Lease;
 use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::files::{self, Replacement};
 use redstart_os::sys::fsync;
@@ -63,7 +64,10 @@ fn temp_path(path: &Path) -> PathBuf {
 
 /// Writes the lease file, and returns the task that makes it durable.
 fn begin_write(path: &Path, text: &str) -> io::Result<DiskTask> {
-    let write = |file: &mut File| file.write_all((first_line(file)? + text).as_bytes());
+    let write = |file: &mut File| {
+        let inode = if Lease::is_auto_file(text) { String::new() } else { first_line(file)? };
+        file.write_all((inode + text).as_bytes())
+    };
     if path.symlink_metadata().is_ok() {
         let mut replacement = Replacement::create(path, temp_path(path))?;
         write(&mut replacement.file)?;

@@ -128,11 +128,14 @@ impl Deployment {
             && replicas.list().iter().all(is_linked)
     }
 
-    /// Makes the sentinels grant write leases, and waits until the master holds one.
+    /// Sets `lease yes` on the sentinels, and waits until the master holds a lease of that kind.
     #[track_caller]
     fn wait_for_lease(&self) {
         self.sentinels.iter().for_each(enable_lease);
-        wait_until("a lease", || info_has_line(self.servers[0].port, "sentinel_lease:held") == Some(true));
+        let master = &self.servers[0];
+        wait_until("a lease", || info_has_line(master.port, "sentinel_lease:held") == Some(true));
+        let file = master.dir.join(&format!("sentinel-lease-{}", master.port));
+        wait_until("its file", || std::fs::read_to_string(&file).is_ok_and(|text| text.starts_with("inode")));
     }
 
     /// Waits until all sentinels agree on a master other than `old` and that server reports the master role. Returns
@@ -148,6 +151,20 @@ impl Deployment {
         wait_until("the new master to report its role", || info_has_line(new, "role:master") == Some(true));
         new
     }
+}
+
+/// Waits until each sentinel has renewed the lease, and so has told the master its current settings and how many
+/// sentinels it knows. A renewal precedes each hello message. The first message may have been sent before this call.
+#[track_caller]
+pub fn wait_for_renewals(master: &Server, sentinels: &[Server]) {
+    let mut subscriber = master.client();
+    subscriber.call(&["SUBSCRIBE", "__sentinel__:hello"]);
+    let mut sender_ports: Vec<u16> = Vec::new();
+    wait_until("two hello messages of each sentinel", || {
+        let hello = subscriber.reply().list()[2].text();
+        sender_ports.push(hello.split(',').nth(1).unwrap().parse().unwrap());
+        sentinels.iter().all(|sentinel| sender_ports.iter().filter(|port| **port == sentinel.port).count() >= 2)
+    });
 }
 
 #[track_caller]
@@ -257,7 +274,7 @@ fn sentinel_config_rewrite_persists_state_and_keeps_comments() {
 }
 
 #[test]
-fn unwritable_file_stops_the_votes_of_a_sentinel_that_grants_leases() {
+fn unwritable_file_stops_the_votes_of_a_sentinel_with_lease_yes() {
     let server = redstart_sentinel("sentinel monitor main 127.0.0.1 1 1\nsentinel lease main yes\n");
     let path = server.dir.join("sentinel.conf");
     // Put a directory in place of sentinel.conf, so that the file can be neither replaced by a rename nor written in
@@ -366,7 +383,8 @@ fn stopped_master_acknowledges_no_lost_writes_after_resuming() {
     let deployment = Deployment::new([&redstart; 3], [&redstart; 3]);
     deployment.set_down_after(SHORT_DOWN_AFTER);
     let old = &deployment.servers[0];
-    deployment.wait_for_lease();
+    wait_until("a lease", || info_has_line(old.port, "sentinel_lease:held") == Some(true));
+    wait_for_renewals(old, &deployment.sentinels);
     let writers = WRITERS.map(|name| (name, spawn_writer(old.port, name)));
     wait_until("writes", || Client::connect(old.port).call(&["EXISTS", "d:100"]) == Reply::Int(1));
     old.signal(Signal::SIGSTOP);
@@ -451,7 +469,6 @@ fn redis_sentinel_in_group_disables_lease_and_reason_is_reported() {
     let redis = redis.as_path();
     let deployment = Deployment::new([&redstart; 3], [&redstart, &redstart, redis]);
     let master = deployment.servers[0].port;
-    deployment.sentinels[..2].iter().for_each(enable_lease);
     let id = deployment.sentinels[2].client().call(&["SENTINEL", "MYID"]).text();
     let line = format!("sentinel_lease_reason:sentinel {id} does not grant leases");
     wait_until("the master to report the reason", || info_has_line(master, &line) == Some(true));

@@ -51,8 +51,7 @@ impl Machine {
         let dir = TempDir::new();
         let text = format!(
             "bind {address}\nbind-source-addr {address}\nsentinel monitor main {} {SERVER_PORT} 2\n\
-             sentinel down-after-milliseconds main {DOWN_AFTER_MS}\nsentinel failover-timeout main 20000\n\
-             sentinel lease main yes\n",
+             sentinel down-after-milliseconds main {DOWN_AFTER_MS}\nsentinel failover-timeout main 20000\n",
             MACHINES[0]
         );
         let mut command = Command::new(binary());

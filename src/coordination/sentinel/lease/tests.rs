@@ -7,7 +7,7 @@ const MS: i64 = 900;
 
 fn renewal(sentinel: &str, stamp: i64, sentinels: usize) -> Renewal {
     let replicas = vec!["10.0.0.2:6379".to_string()];
-    Renewal { sentinel: sentinel.to_string(), ms: MS, stamp, sentinels, non_granting: Vec::new(), replicas }
+    Renewal { sentinel: sentinel.to_string(), ms: MS, stamp, sentinels, replicas, ..Renewal::default() }
 }
 
 fn renew(lease: &mut Lease, now: i64, renewal: Renewal) {
@@ -28,6 +28,15 @@ fn leave(lease: &mut Lease, now: i64, sentinel: &str) {
 fn held_by_three() -> Lease {
     let mut lease = Lease::default();
     assert!(grant(&mut lease, 1_000, &[("s1", 3), ("s2", 3), ("s3", 3)]));
+    lease
+}
+
+fn held_by_default() -> Lease {
+    let mut lease = Lease::default();
+    for id in ["s1", "s2", "s3"] {
+        renew(&mut lease, 1_000, Renewal { is_auto: true, ..renewal(id, 1_000, 3) });
+    }
+    assert!(lease.is_held(Millis(1_000)));
     lease
 }
 
@@ -121,6 +130,56 @@ fn unconfirmed_lease_file_counts_only_if_a_sentinel_offers_a_lease() {
     assert!(lease.clone().stop_waiting_if_due(Millis(6_500)));
     renew(&mut lease, 6_000, renewal("s1", 0, 3));
     assert!(!lease.stop_waiting_if_due(Millis(6_500)) && lease.is_on());
+}
+
+#[test]
+fn default_lease_file_counts_only_if_a_sentinel_offers_a_lease() {
+    let file = held_by_default().to_file().unwrap();
+    let mut lease = Lease::resume(Millis(5_000), &file, true);
+    assert_eq!((lease.candidates(), lease.to_file()), (held_by_default().candidates(), Some(file)));
+    assert!(lease.is_on() && lease.clone().stop_waiting_if_due(Millis(6_500)));
+    renew(&mut lease, 6_000, Renewal { is_auto: true, ..renewal("s1", 0, 3) });
+    assert!(!lease.stop_waiting_if_due(Millis(6_500)) && lease.is_on());
+    assert!(lease.awaits_reconnection(Millis(7_999)) && !lease.awaits_reconnection(Millis(8_000)));
+}
+
+#[test]
+fn one_sentinel_with_lease_yes_makes_a_restarted_master_wait() {
+    let mut lease = held_by_default();
+    renew(&mut lease, 1_000, renewal("s1", 1_000, 3));
+    renew(&mut lease, 1_000, Renewal { is_auto: true, ..renewal("s2", 1_000, 3) });
+    assert!(!Lease::resume(Millis(5_000), &lease.to_file().unwrap(), true).stop_waiting_if_due(Millis(6_500)));
+}
+
+#[test]
+fn only_the_default_lease_ends_when_the_replicas_follow_long_after_its_expiry() {
+    let (mut lease, since) = (held_by_default(), Millis(2_000));
+    assert!(!lease.end_if_abandoned(Millis(61_999), since) && lease.end_if_abandoned(Millis(62_000), since));
+    assert_eq!((lease.off_reason(), lease.to_file()), (Some(&OffReason::Abandoned), None));
+    assert!(grant(&mut lease, 63_000, &[("s1", 3), ("s2", 3)]), "a majority starts the lease again");
+    assert!(!held_by_three().end_if_abandoned(Millis(1_000_000), since));
+    let mut lease = held_by_default();
+    renew(&mut lease, 1_000, Renewal { ms: 540_000, is_auto: true, ..renewal("s1", 1_000, 3) });
+    assert!(!lease.end_if_abandoned(Millis(500_000), since), "such slow sentinels may still fail over");
+}
+
+#[test]
+fn master_is_not_replaced_at_the_expiry_of_its_lease_or_without_candidates() {
+    let lease = held_by_three();
+    assert!(!lease.may_be_replaced(Millis(2_000)) && lease.may_be_replaced(Millis(2_050)));
+    assert!(Lease::resume(Millis(0), "", true).may_be_replaced(Millis(0)));
+    assert!(!Lease::resume(Millis(0), "replicas  end\n", true).may_be_replaced(Millis(0)));
+}
+
+#[test]
+fn shorter_renewals_of_a_majority_shorten_the_lease() {
+    let mut lease = Lease::default();
+    for id in ["s1", "s2", "s3"] {
+        renew(&mut lease, 1_000, Renewal { ms: 27_000, ..renewal(id, 1_000, 3) });
+    }
+    assert!(grant(&mut lease, 1_100, &[("s1", 3)]) && lease.is_held(Millis(27_000)));
+    assert!(grant(&mut lease, 1_200, &[("s2", 3)]) && lease.is_on_time(Millis(1_200)));
+    assert!(!lease.is_on_time(Millis(1_760)) && !lease.is_held(Millis(2_100)));
 }
 
 #[test]

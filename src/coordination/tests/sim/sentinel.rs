@@ -4,6 +4,7 @@
 pub mod ack_group;
 mod administration;
 mod checks;
+mod default_lease;
 mod discovery;
 mod handover;
 mod incomplete_data;
@@ -34,8 +35,8 @@ fn dead_master_is_replaced_in_time_and_rejoins_as_replica() {
     let (mut longest, mut back) = (0, 0);
     for seed in 0..30 {
         // A master that restarts with an old snapshot looks like a promoted replica for 8 seconds, unless its lease
-        // file shows otherwise. So those seeds enable the write lease.
-        let mut world = World::formed_with(3, 3, seed, seed % 3 == 1);
+        // file shows otherwise.
+        let mut world = World::formed_with(3, 3, seed, seed % 2 == 1);
         (world.servers[0].is_persistent, world.servers[0].has_old_snapshot) = (seed % 3 != 0, seed % 3 == 1);
         world.kill(0);
         let took = world.until("a replica takes over", 30_000, |w| w.advertised_master(0) != Some(0));
@@ -348,7 +349,7 @@ fn doctor_reports_why_a_failover_would_fail() {
     assert!(!would_succeed && text.contains("2 of 3 sentinels are needed"), "{text}");
 }
 
-/// Returns a group whose sentinels have granted the master a write lease, and whose clients keep writing to any server
+/// Returns a group whose sentinels have `lease yes` and have granted the master a write lease, and whose clients keep writing to any server
 /// that accepts writes.
 fn leased(servers: usize, sentinels: usize, seed: u64) -> World {
     let mut world = World::formed_with(servers, sentinels, seed, true);
@@ -977,6 +978,6 @@ fn leased_group_converges_after_faults_and_manual_failovers() {
 
 #[test]
 #[ignore = "slow"]
-fn sentinels_without_leases_converge_after_faults_and_manual_failovers() {
+fn default_sentinels_converge_after_faults_and_manual_failovers() {
     run_random_faults(3, 3, true, false, 60, &[]);
 }

@@ -29,6 +29,10 @@ pub fn write(srv: &Server, out: &mut InfoWriter) {
     if srv.is_behind_replica() {
         out.flag("master_behind_replica", true);
     }
+    if !srv.config.cluster_enabled {
+        // By default, sentinels send FAILOVER LEASE only to servers that report this field.
+        out.line("lease_protocol", 2);
+    }
     if let Some((state, why)) = replication.lease.info_fields().filter(|_| !replication.is_replica()) {
         out.line("sentinel_lease", state);
         if !why.is_empty() {

@@ -51,7 +51,7 @@ fn doctor_names_a_missing_or_wrong_auth_pass() {
 }
 
 #[test]
-fn doctor_mentions_the_lease_only_with_fencing() {
+fn doctor_of_a_single_sentinel_mentions_the_lease_only_with_lease_yes() {
     let group = Group::servers(1, "");
     let sentinel = start_sentinel(&binary(), TempDir::new(), &monitor(group.first), free_port());
     let healthy = format!("A failover of 'main' would succeed: 127.0.0.1:{} would take over.", group.servers[1].port);

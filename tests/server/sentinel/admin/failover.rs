@@ -65,8 +65,8 @@ fn promoted_master_that_restarts_empty_with_its_first_replicaof_is_replaced() {
 #[test]
 #[ignore = "slow"]
 fn manual_failover_without_a_majority_gives_a_writable_master() {
-    for has_lease in [false, true] {
-        let mut group = Group::start(has_lease, NEVER);
+    for has_lease_yes in [false, true] {
+        let mut group = Group::start(has_lease_yes, NEVER);
         group.kill(group.first);
         group.sentinels.truncate(1);
         manual_failover(&group.sentinels[0]);
@@ -80,8 +80,8 @@ fn manual_failover_without_a_majority_gives_a_writable_master() {
 #[test]
 #[ignore = "slow"]
 fn manual_failover_followed_by_sigterm_does_not_wait_for_the_old_master() {
-    for has_lease in [false, true] {
-        let group = Group::start(has_lease, NEVER);
+    for has_lease_yes in [false, true] {
+        let group = Group::start(has_lease_yes, NEVER);
         write_replicated(group.first);
         manual_failover(&group.sentinels[1]);
         [&group.servers[0], &group.sentinels[0]].into_iter().for_each(|process| process.signal(Signal::SIGTERM));

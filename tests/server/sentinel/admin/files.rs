@@ -15,7 +15,7 @@ use crate::sentinel::basics::{field, redstart_sentinel, sentinel};
 #[test]
 fn file_with_host_names_and_duplicates_starts_redstart_and_then_redis() {
     let lines = "sentinel resolve-hostnames yes\nsentinel announce-hostnames yes\nsentinel monitor main 127.2 1 1\n\
-                 sentinel lease main no\nsentinel known-replica main 127.3 1\nsentinel known-replica main 127.4 1\n\
+                 sentinel known-replica main 127.3 1\nsentinel known-replica main 127.4 1\n\
                  sentinel known-replica main 127.4 1\nsentinel known-replica main 127.2 1\n";
     let (mut directory, port) = (TempDir::new(), free_port());
     for program in [Some(binary()), Some(binary()), redis7_binary("redis-server")].into_iter().flatten() {
@@ -26,6 +26,19 @@ fn file_with_host_names_and_duplicates_starts_redstart_and_then_redis() {
         assert_eq!(hosts, ["127.3", "127.4"]);
         directory = server.into_dir();
     }
+}
+
+#[test]
+fn lease_no_survives_rewrites_and_auto_gives_a_file_for_redis() {
+    let server = redstart_sentinel("sentinel monitor main 127.0.0.1 1 1\nsentinel lease main no\n");
+    assert_eq!(server.client().call(&["SENTINEL", "FLUSHCONFIG"]), status("OK"));
+    let server = sentinel(&binary(), server.into_dir(), "", free_port());
+    let lease = field(&server.client().call(&["SENTINEL", "MASTER", "main"]), "lease");
+    assert_eq!(lease, "off: leases are disabled on this sentinel");
+    assert_eq!(server.client().call(&["SENTINEL", "SET", "main", "lease", "auto"]), status("OK"));
+    assert!(!server.dir.read("sentinel.conf").contains("sentinel lease"));
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    assert_eq!(sentinel(&redis, server.into_dir(), "", free_port()).client().call(&["PING"]), status("PONG"));
 }
 
 #[test]
@@ -98,7 +111,7 @@ fn pipelined_votes_and_hellos_share_one_write_before_the_first_reply() {
 }
 
 #[test]
-fn sentinel_that_grants_leases_withholds_the_votes_of_a_failed_write() {
+fn sentinel_with_lease_yes_withholds_the_votes_of_a_failed_write() {
     let large_replies = "COMMAND\r\n".repeat(500);
     for next in ["", "SENTINEL FLUSHCONFIG\r\n", "QUIT\r\n", "SHUTDOWN\r\n", &large_replies] {
         let port = free_port();

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::harness::{Client, Reply, Server, TEST_TIMEOUT, TempDir, binary, free_port, status, wait_until};
-use crate::sentinel::basics::{field, info_has_line, master_port, sentinel};
+use crate::sentinel::basics::{field, info_has_line, master_port, sentinel, wait_for_renewals};
 
 /// A `down-after-milliseconds` that never elapses during a test.
 pub const NEVER: u32 = 600_000;
@@ -73,7 +73,7 @@ pub struct Group {
     pub sentinels: Vec<Server>,
     /// The port of the initial master.
     pub first: u16,
-    has_lease: bool,
+    has_lease_yes: bool,
 }
 
 impl Group {
@@ -85,20 +85,20 @@ impl Group {
         let args = format!("{args} {}", replicaof(first));
         servers.extend((0..replicas).map(|_| data_server(TempDir::new(), free_port(), &args)));
         servers[1..].iter().for_each(|replica| wait_for_info(replica.port, "master_link_status:up"));
-        Group { servers, sentinels: Vec::new(), first, has_lease: false }
+        Group { servers, sentinels: Vec::new(), first, has_lease_yes: false }
     }
 
     /// Starts three servers and three sentinels.
     #[track_caller]
-    pub fn start(has_lease: bool, down_after: u32) -> Group {
-        Group::servers(2, "").monitored(has_lease, [down_after; 3])
+    pub fn start(has_lease_yes: bool, down_after: u32) -> Group {
+        Group::servers(2, "").monitored(has_lease_yes, [down_after; 3])
     }
 
-    /// Adds one sentinel for each value in `down_after`. Waits for discovery and, if `has_lease` is set, until the
-    /// master holds its write lease.
+    /// Adds one sentinel for each value in `down_after`. Waits for discovery, and until a master that can have a write
+    /// lease holds it.
     #[track_caller]
-    pub fn monitored(mut self, has_lease: bool, down_after: [u32; 3]) -> Group {
-        self.has_lease = has_lease;
+    pub fn monitored(mut self, has_lease_yes: bool, down_after: [u32; 3]) -> Group {
+        self.has_lease_yes = has_lease_yes;
         for ms in down_after {
             self.sentinels.push(start_sentinel(&binary(), TempDir::new(), &self.sentinel_lines(ms), free_port()));
         }
@@ -110,27 +110,10 @@ impl Group {
                 && client.call(&["SENTINEL", "SENTINELS", "main"]).list().len() == 2
         };
         wait_until("discovery", || self.sentinels.iter().all(knows_all));
-        if has_lease {
-            self.wait_for_renewals();
-        }
-        wait_for_info(self.first, if has_lease { "sentinel_lease:held" } else { "sentinel_lease:off" });
+        wait_for_renewals(&self.servers[0], &self.sentinels);
+        let knows_failover = self.servers[0].client().call(&["COMMAND", "INFO", "FAILOVER"]).list()[0] != Reply::Nil;
+        wait_for_info(self.first, if knows_failover { "sentinel_lease:held" } else { "sentinel_lease:off" });
         self
-    }
-
-    /// Waits until each sentinel has renewed the lease, and so has told the master how many sentinels it now knows.
-    /// A renewal precedes each hello message. The first message may have been sent before this call.
-    #[track_caller]
-    fn wait_for_renewals(&self) {
-        let mut subscriber = self.servers[0].client();
-        subscriber.call(&["SUBSCRIBE", "__sentinel__:hello"]);
-        let mut sender_ports: Vec<u16> = Vec::new();
-        wait_until("two hello messages of each sentinel", || {
-            let hello = subscriber.reply().list()[2].text();
-            sender_ports.push(hello.split(',').nth(1).unwrap().parse().unwrap());
-            self.sentinels
-                .iter()
-                .all(|sentinel| sender_ports.iter().filter(|port| **port == sentinel.port).count() >= 2)
-        });
     }
 
     /// Returns the lines of a new sentinel.conf.
@@ -139,7 +122,7 @@ impl Group {
             "sentinel resolve-hostnames yes\nsentinel monitor main 127.0.0.1 {} 2\n\
              sentinel down-after-milliseconds main {down_after}\nsentinel failover-timeout main 10000\n{}",
             self.first,
-            if self.has_lease { "sentinel lease main yes\n" } else { "" }
+            if self.has_lease_yes { "sentinel lease main yes\n" } else { "" }
         )
     }
 

@@ -1,4 +1,4 @@
-//! A sentinel that grants leases and has a full disk stops voting, but keeps monitoring and follows failovers.
+//! A sentinel with `lease yes` that has a full disk stops voting, but keeps monitoring and follows failovers.
 
 use super::fixture::*;
 use crate::harness::{Server, binary, wait_until};

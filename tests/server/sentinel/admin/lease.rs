@@ -1,21 +1,66 @@
-//! The write lease that sentinels grant to a master is off by default, and does not block writes once those sentinels
+//! The write lease that sentinels grant to a master is on by default, and does not block writes once those sentinels
 //! are gone.
 
 use std::fs;
+use std::process::Command;
 
 use super::fixture::*;
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{TempDir, binary, free_port, status, wait_until};
-use crate::sentinel::basics::info_has_line;
+use crate::harness::{Server, TempDir, binary, free_port, status, wait_until};
+use crate::sentinel::basics::{field, info_has_line};
 
 fn lease_file(port: u16) -> String {
     format!("sentinel-lease-{port}")
 }
 
 #[test]
-fn default_master_accepts_writes_without_sentinels_and_replicas() {
+fn default_master_restarts_without_sentinels_and_replicas() {
     let mut group = Group::start(false, NEVER);
-    assert!(!group.servers[0].client().call(&["INFO", "commandstats"]).text().contains("cmdstat_failover"));
+    group.sentinels.clear();
+    group.servers.truncate(1);
+    let directory = group.kill(group.first);
+    assert!(!directory.read(&lease_file(group.first)).contains("inode"), "the previous release would wait a minute");
+    let master = data_server(directory, group.first, "");
+    assert!(accepts_write(group.first) && !master.dir.join(&lease_file(group.first)).exists());
+}
+
+#[test]
+fn default_sentinel_causes_no_errors_on_redis_servers() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    let start = |args: &str| {
+        let mut command = Command::new(&redis);
+        command.args(["--save", "", "--repl-diskless-sync-delay", "0"]).args(args.split_whitespace());
+        Server::on_port(TempDir::new(), &mut command, free_port()).unwrap_or_else(|(_, it)| panic!("{}", it.output))
+    };
+    let master = start("");
+    let replica = start(&replicaof(master.port));
+    wait_for_info(replica.port, "master_link_status:up");
+    let lines = format!("sentinel monitor main 127.0.0.1 {} 1\n", master.port);
+    let sentinel = start_sentinel(&binary(), TempDir::new(), &lines, free_port());
+    wait_for_diagnosis(&sentinel, "would succeed");
+    for server in [&master, &replica] {
+        let stats = || server.client().call(&["INFO", "commandstats", "errorstats"]).text();
+        wait_until("a hello message", || stats().contains("cmdstat_publish"));
+        assert!(!stats().contains("cmdstat_failover") && !stats().contains("errorstat_"), "{}", stats());
+    }
+    let lease = field(&sentinel.client().call(&["SENTINEL", "MASTER", "main"]), "lease");
+    assert_eq!(lease, "off: the master does not support 'lease auto'");
+}
+
+#[test]
+fn default_lease_gives_way_to_durable_writes() {
+    let group = Group::start(false, NEVER);
+    for server in &group.servers {
+        assert_eq!(server.client().call(&["CONFIG", "SET", "min-replicas-to-ack", "1"]), status("OK"));
+    }
+    wait_for_info(group.first, "sentinel_lease:off");
+}
+
+#[test]
+fn master_with_lease_no_accepts_writes_without_sentinels_and_replicas() {
+    let mut group = Group::start(false, NEVER);
+    assert_eq!(group.sentinels[0].client().call(&["SENTINEL", "SET", "main", "lease", "no"]), status("OK"));
+    wait_for_info(group.first, "sentinel_lease:off");
     group.sentinels.clear();
     group.servers.truncate(1);
     assert!(accepts_write(group.first));
@@ -51,9 +96,10 @@ fn lease_file_in_a_copied_directory_does_not_block_writes() {
 #[test]
 #[ignore = "slow"]
 fn lease_ends_under_sentinels_that_do_not_grant_it() {
-    for program in [Some(binary()), redis7_binary("redis-server")].into_iter().flatten() {
+    for (program, option) in [(Some(binary()), "sentinel lease main no\n"), (redis7_binary("redis-server"), "")] {
+        let Some(program) = program else { continue };
         let mut group = Group::start(true, NEVER);
-        let lines = group.sentinel_lines(NEVER).replace("sentinel lease main yes\n", "");
+        let lines = group.sentinel_lines(NEVER).replace("sentinel lease main yes\n", option);
         group.sentinels.clear();
         group.servers.truncate(1);
         let _replacement = start_sentinel(&program, TempDir::new(), &lines, free_port());
@@ -63,10 +109,10 @@ fn lease_ends_under_sentinels_that_do_not_grant_it() {
 }
 
 #[test]
-fn lease_ends_when_the_sentinels_move_to_a_user_without_failover() {
+fn default_lease_is_off_while_the_user_of_the_sentinels_lacks_failover() {
     const USER: &str = "ACL SETUSER watch on >secret allchannels +multi +slaveof +ping +exec +subscribe +config|rewrite \
                         +role +publish +info +client|setname +client|kill +script|kill";
-    let mut group = Group::start(true, NEVER);
+    let mut group = Group::start(false, NEVER);
     for server in &group.servers {
         assert_eq!(server.client().call(&USER.split(' ').collect::<Vec<_>>()), status("OK"));
     }
@@ -77,6 +123,8 @@ fn lease_ends_when_the_sentinels_move_to_a_user_without_failover() {
     group.servers.truncate(2);
     wait_for_info(group.first, "sentinel_lease:off");
     assert!(accepts_write(group.first));
+    assert_eq!(group.servers[0].client().call(&["ACL", "SETUSER", "watch", "+failover"]), status("OK"));
+    wait_for_info(group.first, "sentinel_lease:held");
 }
 
 #[test]

@@ -18,8 +18,7 @@ pub(super) fn failover(world: &mut World, sentinel: usize) {
     world.apply(sentinel, |core, facts| core.failover(facts, NAME)).unwrap();
 }
 
-/// Returns a group of three servers and three sentinels. With odd seeds, the sentinels grant write leases to the
-/// master.
+/// Returns a group of three servers and three sentinels. With odd seeds, the sentinels have `lease yes`.
 pub(super) fn group(seed: u64, down_after: &str) -> World {
     println!("REDSTART_SEED={seed}");
     let mut world = World::formed_with(3, 3, seed, seed % 2 == 1);
@@ -36,8 +35,10 @@ pub(super) fn longest_outage(world: &World, since: i64) -> i64 {
 }
 
 #[test]
-fn default_master_accepts_writes_without_sentinels_and_replicas() {
+fn master_with_lease_no_accepts_writes_without_sentinels_and_replicas() {
     let mut world = group(0, "1000");
+    (0..3).for_each(|sentinel| set(&mut world, sentinel, "lease", "no"));
+    world.run(2_000);
     let since = world.now;
     assert!(!world.servers[0].lease.is_on());
     [1, 2, 4, 5].into_iter().for_each(|machine| world.kill(machine));
@@ -63,13 +64,13 @@ fn lease_ends_when_one_sentinel_disables_it() {
 }
 
 #[test]
-fn lease_file_does_not_block_writes_under_default_sentinels() {
+fn lease_file_does_not_block_writes_under_a_sentinel_with_lease_no() {
     for seed in seeds(10) {
         let mut world = leased(3, 3, seed);
         (0..6).for_each(|machine| world.kill(machine));
-        world.has_lease = false;
         world.start(0);
         world.start_with_initial_config(0);
+        set(&mut world, 0, "lease", "no");
         world.until("a write", 500, |world| !world.servers[0].lease.is_on());
     }
 }
@@ -204,7 +205,7 @@ fn manual_failover_does_not_wait_for_a_master_that_stops() {
         [0, 3].into_iter().for_each(|machine| world.kill(machine));
         world.run(40_000);
         assert!(longest_outage(&world, since) < 1_000 && world.is_converged());
-        assert_eq!(world.servers[world.advertised_master(1).unwrap()].lease.is_on(), world.has_lease);
+        assert!(world.servers[world.advertised_master(1).unwrap()].lease.is_on());
     }
 }
 
@@ -259,7 +260,7 @@ fn sentinels_that_restart_in_turn_do_not_pause_writes() {
         }
         world.run(40_000);
         assert!(longest_outage(&world, since) < 200);
-        assert_eq!(world.servers[0].lease.is_held(Millis(world.clock(0))), world.has_lease);
+        assert!(world.servers[0].lease.is_held(Millis(world.clock(0))));
     }
 }
 

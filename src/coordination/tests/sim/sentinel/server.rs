@@ -196,6 +196,9 @@ impl Server {
         if self.reports_keys && !self.writes.is_empty() {
             text += &format!("db0:keys={},expires=0\r\n", self.writes.len());
         }
+        if self.supports_leases {
+            text += "lease_protocol:2\r\n";
+        }
         if self.master.is_none() && self.lease.is_monitored(Millis(view.clock)) {
             text += &format!("sentinel_lease:{}\r\n", if self.lease.is_on() { "held" } else { "off" });
             text.extend(self.lease.off_reason().map(|reason| format!("sentinel_lease_reason:{reason}\r\n")));

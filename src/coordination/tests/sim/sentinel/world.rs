@@ -118,7 +118,7 @@ pub struct World {
     pub delay: i64,
     pub ledger: Ledger,
     pub quorum: i64,
-    /// Whether new sentinels are configured with `lease yes`, so that they grant write leases to the master.
+    /// Whether new sentinels are configured with `lease yes` instead of the default, `lease auto`.
     pub has_lease: bool,
     /// The acknowledged writes, each with the time of its acknowledgement.
     pub acknowledged: Vec<(u64, i64)>,
@@ -714,7 +714,7 @@ impl World {
         self.count += 1;
         server.writes.push(self.count);
         self.acknowledged.push((self.count, self.now));
-        if server.lease.is_on() || self.ledger.counts_all {
+        if server.lease.is_on() && self.has_lease || self.ledger.counts_all {
             let term = (number, server.term);
             if self.ledger.writer != Some(term) {
                 self.add_trace(number, "accepts a write");
