@@ -28,7 +28,7 @@ class Row(Enum):
     REPLICA_CANNOT_WRITE = (Reason.UNAVOIDABLE, "A replica cannot write to its disk")
     BACKUP_RESTORED = (Reason.ASKED_FOR, "You restore a backup or an earlier point in time")
 
-    NO_REPLICA_RETURNS = (Reason.ASKED_FOR, "Outside a cluster, the master restarts empty or from old files, and no")
+    NO_REPLICA_RETURNS = (Reason.ASKED_FOR, "Outside a cluster, the master restarts empty or from old files")
     WRITES_BEFORE_REPLICA_RETURNS = (Reason.ASKED_FOR, "A crashed master accepts writes before a replica with newer data")
     TWO_MASTERS = (Reason.ASKED_FOR, "The old master still accepts writes after a promotion")
 
