@@ -50,6 +50,8 @@ pub struct Facts {
     /// For a replica: the initial sync is complete and the replication link is up.
     pub is_in_sync: bool,
     pub has_keys: bool,
+    /// For a replica: it has skipped a command of its master since its last full sync.
+    pub has_skipped_command: bool,
 }
 
 /// The configuration of the cluster state machine. The server updates it in place.
@@ -418,6 +420,7 @@ impl Cluster {
             Body::Update { node, slots, .. } if *node == self.nodes.me().id => self.on_handoff(facts, sender, slots),
             Body::Update { node, config_epoch, slots } => self.on_update(facts, *node, *config_epoch, slots),
             Body::AckGroup(report) => self.on_group_message(facts, sender, message, report),
+            Body::DataReport { master, age_ms, report } => self.on_data_report(facts, *master, *age_ms, *report),
             Body::ManualFailover => self.on_manual_failover_request(facts, via, sender, message),
             Body::Module | Body::Ping(_) | Body::Pong(_) | Body::Meet(_) => {}
         }

@@ -13,6 +13,7 @@ use redstart_base::millis::Millis;
 
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::epoch::{Ballot, RequestStatus};
+use super::missing_data::FORCE_ADVICE;
 use super::nodes::{MYSELF, Node, Peer};
 use super::storage::Answer;
 use super::wire::{Body, Message};
@@ -87,7 +88,7 @@ impl Cluster {
         }
         if let Some(blocker) = self.election_blocker(facts, is_manual) {
             if self.election.logged_blocker != Some(blocker) {
-                self.log(Level::Warning, format!("Currently unable to failover: {blocker}"));
+                self.log_blocker(facts, blocker);
                 self.election.logged_blocker = Some(blocker);
             }
             return;
@@ -115,6 +116,11 @@ impl Cluster {
         }
     }
 
+    pub(super) fn log_blocker(&mut self, facts: &Facts, blocker: &str) {
+        let advice = if facts.is_loading { String::new() } else { format!(" {FORCE_ADVICE}") };
+        self.log(Level::Warning, format!("Currently unable to failover: {blocker}{advice}"));
+    }
+
     /// Returns the reason why this replica may not start an election, if any.
     pub(super) fn election_blocker(&self, facts: &Facts, is_manual: bool) -> Option<&'static str> {
         if is_manual {
@@ -130,10 +136,12 @@ impl Cluster {
         if self.needs_group_election() {
             return self.group_election_blocker();
         }
+        if let Some(reason) = self.missing_data(facts) {
+            return Some(reason);
+        }
         let (factor, timeout) = (self.settings.validity_factor, self.settings.node_timeout);
-        // With `cluster-replica-validity-factor 0`, Redis promotes even an empty replica. Redstart does that only if
-        // the masters vote, as in Redis. An explicit voter configuration is for clusters that Redis cannot fail over,
-        // so there is no Redis behaviour to match in that case.
+        // With `cluster-replica-validity-factor 0`, Redis promotes even an empty replica. Redstart does that only if the
+        // masters vote, as in Redis, and none of them knows that the master had keys.
         let is_any_age_accepted =
             factor == 0 && if facts.has_keys { !self.data.is_foreign } else { !self.has_voter_config() };
         let age = match facts.data_age {
@@ -238,6 +246,10 @@ impl Cluster {
         if !is_requested || !is_open || self.manual_failover.has_timed_out(facts.now) || !self.nodes[by].owns_slots() {
             return;
         }
+        // This replica may have learned only after its request that it lacks data.
+        if !self.manual_failover.can_start_election() && self.missing_data(facts).is_some() {
+            return;
+        }
         let Some(ballot) = &mut self.election.ballot else { return };
         ballot.consents.insert(by);
         let epoch = ballot.epoch;
@@ -250,6 +262,9 @@ impl Cluster {
     /// Handles a vote request when the masters with slots vote, as in Redis.
     pub(super) fn on_vote_request(&mut self, facts: &Facts, candidate: Peer, message: &Message) {
         if !self.nodes.me().owns_slots() || self.is_bus_suspended(facts) || self.is_awaiting_voter_config() {
+            return;
+        }
+        if self.refuse_incomplete_candidate(facts, candidate, message) {
             return;
         }
         if let Some(reason) = self.vote_refusal(facts, candidate, message) {

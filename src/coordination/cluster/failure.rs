@@ -153,6 +153,7 @@ impl Cluster {
             self.save_later();
         }
         self.clear_failure_if_needed(facts, peer);
+        self.drop_outdated_report(peer);
         self.record_renewal(peer);
         self.renew_lease(facts);
         // A PONG extends this node's write lease, counted from the send time of the oldest unanswered ping. After an

@@ -144,6 +144,9 @@ impl Cluster {
         if self.stall_detector.has_just_stalled(facts.now, MAX_SILENCE_MS) {
             return Err("This replica has stalled, so the master may have restarted since its request");
         }
+        if facts.has_skipped_command {
+            return Err("This replica has skipped a command of its master, so its data is incomplete");
+        }
         let master = self.nodes.me().master.ok_or("This node is not a replica")?;
         self.end_election();
         self.reconnect(master);

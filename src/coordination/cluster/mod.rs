@@ -25,6 +25,7 @@ pub mod gossip;
 mod hostnames;
 mod invariants;
 pub mod manual_failover;
+pub mod missing_data;
 mod moved_slots;
 pub mod nodes;
 mod open_votes;

@@ -16,7 +16,7 @@ use super::NodeId;
 use super::access::Trust;
 use super::addresses::ClientAddress;
 use super::voters::Grant;
-use super::wire::LeaseHeader;
+use super::wire::{DataReport, LeaseHeader};
 
 /// The blacklist entries of CLUSTER FORGET are gossiped with a delay and in whole seconds. Two entries whose expiry
 /// times differ by less than this are taken to come from the same command.
@@ -197,6 +197,10 @@ pub struct Node {
     /// When this master was last known to have paused its writes for a manual failover.
     pub(super) paused_at: Option<Millis>,
     pub offset: u64,
+    /// How much data this master had, and when. It is dropped when the master answers again.
+    pub(super) data_report: Option<(DataReport, Millis)>,
+    /// The time of the report for which the local node has last logged that it refuses this replica a vote.
+    pub(super) refused_for: Option<Millis>,
     /// Since when the node has been a master with slots but no working replica.
     pub(crate) orphaned_at: Option<Millis>,
     /// Failure reports about the node: the reporter and the time of its latest report.
@@ -280,6 +284,8 @@ impl Node {
             has_unforced_request: false,
             paused_at: None,
             offset: 0,
+            data_report: None,
+            refused_for: None,
             orphaned_at: None,
             reports: Vec::new(),
             processed_claim: None,

@@ -31,9 +31,11 @@ use super::nodes::{Address, Flags, Host};
 use super::voters::ConfigVersion;
 
 mod ack_group;
+mod data_report;
 pub(crate) mod voters;
 
 pub(crate) use ack_group::{GroupMessage, GroupRequest};
+pub use data_report::DataReport;
 pub use voters::ReconfigMsg;
 
 /// The length of the header, which is also the minimum length of a message.
@@ -263,6 +265,13 @@ pub enum Body {
     Voters(ReconfigMsg),
     /// A message between nodes that have `min-replicas-to-ack` set. It is sent as a module message too.
     AckGroup(Box<GroupMessage>),
+    /// How much data `master` had `age_ms` ago. The master sends this at its shutdown, and a voter to a candidate that
+    /// lacks that data. It is a module message too.
+    DataReport {
+        master: NodeId,
+        age_ms: u32,
+        report: DataReport,
+    },
     /// A module message, which Redstart ignores.
     Module,
 }
@@ -347,7 +356,7 @@ impl Body {
             Body::Vote => 6,
             Body::Update { .. } => 7,
             Body::ManualFailover => 8,
-            Body::Module | Body::Voters(_) | Body::AckGroup(_) => 9,
+            Body::Module | Body::Voters(_) | Body::AckGroup(_) | Body::DataReport { .. } => 9,
             Body::Publish { is_sharded: true, .. } => 10,
         }
     }
@@ -534,6 +543,7 @@ fn parse_body(kind: u16, count: u16, extensions: u16, fields: &mut Fields<'_>) -
         }
         8 => Body::ManualFailover,
         9 if fields.0.starts_with(ack_group::MODULE) => ack_group::parse(fields)?.map_or(Body::Module, Body::AckGroup),
+        9 if fields.0.starts_with(data_report::MODULE) => data_report::parse(fields)?,
         9 => voters::parse(fields)?.map_or(Body::Module, Body::Voters),
         _ => return Err(WireError::UnknownType(kind)),
     })
@@ -672,6 +682,7 @@ impl Body {
             }
             Body::Voters(reconfig) => reconfig.put(out),
             Body::AckGroup(message) => message.put(out),
+            Body::DataReport { master, age_ms, report } => report.put(*master, *age_ms, out),
             Body::VoteRequest | Body::Vote | Body::ManualFailover | Body::Module => {}
         }
     }

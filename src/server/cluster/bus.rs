@@ -271,6 +271,10 @@ impl Server {
         if node.waits_for_disk() || [DROP_ALL, message.body.kind().index() as i64].contains(&node.drop_filter) {
             return true;
         }
+        // A PONG would tell the other nodes that the shutdown has failed, and they would discard the final offset.
+        if self.event_loop.exit.is_some() {
+            return true;
+        }
         if !is_outside_unit && matches!(message.body, Body::ManualFailover) {
             // The replica would catch up only to this master's current replication offset, which does not include the
             // writes of the running script yet.

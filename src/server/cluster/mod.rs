@@ -302,8 +302,16 @@ impl Server {
     /// Notifies the cluster state machine of a clean shutdown, writes nodes.conf if needed, and sends pending messages.
     pub(super) fn shut_down_cluster(&mut self) {
         let facts = self.cluster_facts();
+        // A master that keeps nothing returns with less data than any replica has, so a failover must not wait for it.
+        let keeps_data = self.config.appendonly || !self.config.save.is_empty();
         if let Some(node) = &mut self.cluster {
             node.secret.save_own_secret(&node.file.key_path());
+            // Announce the offset before the final save, which may take longer than the node timeout.
+            if keeps_data {
+                let offset = self.replication.backlog.data_offset();
+                let equal_id = self.replication.ids.second_with_all_writes(offset).map(|(id, _)| id);
+                node.core.announce_final_offset(&facts, offset, equal_id);
+            }
             node.core.shut_down(&facts);
             self.run_cluster_actions();
             self.flush_cluster_config();
@@ -323,6 +331,7 @@ impl Server {
             is_loading: self.persistence.loading.is_some(),
             is_in_sync: follow.is_some_and(|follow| follow.is_up()),
             has_keys: self.ks.total_keys() > 0,
+            has_skipped_command: self.replication.complete_offset() < self.replication.backlog.offset(),
         }
     }
 

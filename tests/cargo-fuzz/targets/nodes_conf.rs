@@ -28,8 +28,16 @@ fn load_and_save(file: &[u8]) -> Result<String, String> {
         human_name: Vec::new(),
     };
     let now = Millis(1_000_000);
-    let facts =
-        Facts { now, wall: now, offset: 0, data_age: None, is_loading: false, is_in_sync: false, has_keys: false };
+    let facts = Facts {
+        now,
+        wall: now,
+        offset: 0,
+        data_age: None,
+        is_loading: false,
+        is_in_sync: false,
+        has_keys: false,
+        has_skipped_command: false,
+    };
     Cluster::load(file, settings, 1, now)
         .map(|cluster| cluster.config_text(&facts))
         .map_err(|error| format!("{error:?}"))

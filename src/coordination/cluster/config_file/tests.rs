@@ -36,7 +36,16 @@ fn load(text: &str) -> Result<Cluster, ParseError> {
 
 fn facts() -> Facts {
     let now = Millis(1_000_000);
-    Facts { now, wall: now, offset: 0, data_age: None, is_loading: false, is_in_sync: false, has_keys: false }
+    Facts {
+        now,
+        wall: now,
+        offset: 0,
+        data_age: None,
+        is_loading: false,
+        is_in_sync: false,
+        has_keys: false,
+        has_skipped_command: false,
+    }
 }
 
 /// Returns a file as Redis 7.0 and 7.2 write it, with a replica, a host name, open migrations and a `key=value` pair.

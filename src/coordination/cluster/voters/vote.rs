@@ -87,7 +87,7 @@ impl Cluster {
         if let Some(blocker) = blocker {
             self.voters.candidate.blocked_at = Some(facts.now);
             if self.voters.candidate.logged_blocker.replace(blocker) != Some(blocker) {
-                self.log(Level::Warning, format!("Currently unable to failover: {blocker}"));
+                self.log_blocker(facts, blocker);
             }
             return;
         }
@@ -242,6 +242,9 @@ impl Cluster {
             if vote.last.is_some_and(|(_, voted_for)| voted_for == message.sender) {
                 vote.last = Some((facts.now, message.sender));
             }
+        }
+        if self.refuse_incomplete_candidate(facts, candidate, message) {
+            return;
         }
         if let Some(reason) = self.config_vote_refusal(facts, candidate, message) {
             let text = format!("Failover auth denied to {}: {reason}", self.nodes[candidate].display_name());
@@ -407,6 +410,13 @@ impl Cluster {
         let relies_on_lease = self.voters.candidate.relies_on_lease;
         let has_lost_lease = relies_on_lease && !self.may_write(facts.now);
         if has_lost_lease || !self.has_consent(ballot, |peer| peer == MYSELF) {
+            return;
+        }
+        // This replica may have learned only after its request that it lacks data.
+        if !self.voters.candidate.is_manual
+            && !self.manual_failover.can_start_election()
+            && self.missing_data(facts).is_some()
+        {
             return;
         }
         if !self.has_voter_config() && !self.excludes_rivals(|peer| ballot.consents.contains(&peer)) {

@@ -118,6 +118,11 @@ fn message(rng: &mut Rng) -> Message {
         7 => Body::Update { node: RunId::random(rng), config_epoch: rng.next_u64(), slots: slots(rng) },
         8 => Body::ManualFailover,
         9 if rng.below(2) == 0 => Body::AckGroup(Box::new(group_message(rng))),
+        9 if rng.below(2) == 0 => {
+            let [history, equal_history] = [(); 2].map(|()| NonZeroU16::new(rng.below(3) as u16).map(HistoryTag));
+            let report = DataReport { offset: rng.next_u64(), history, equal_history, is_final: rng.below(2) == 0 };
+            Body::DataReport { master: RunId::random(rng), age_ms: rng.next_u64() as u32, report }
+        }
         9 => Body::Voters(reconfig_message(rng)),
         _ => Body::Module,
     };
@@ -190,13 +195,14 @@ fn bus_extensions_match_format_samples() {
         let message = Message::parse(bytes).ok()?;
         Some((format!("{message:?}"), message.to_bytes()))
     });
-    for name in ["bus.SlotMigration", "bus.ReconfigMsg", "bus.GroupRequest"] {
+    for name in ["bus.SlotMigration", "bus.ReconfigMsg", "bus.GroupRequest", "bus.DataReport"] {
         samples::check(name, |bytes| {
             let message = Message::parse(bytes).ok()?;
             let value = match &message.body {
                 Body::Ping(payload) | Body::Pong(payload) | Body::Meet(payload) => format!("{payload:?}"),
                 Body::Voters(reconfig) => format!("{reconfig:?}"),
                 Body::AckGroup(group) => format!("{:?} in {group:?}", group.request),
+                Body::DataReport { .. } => format!("{:?}", message.body),
                 // Redis defines these. There is no wildcard, so that a new kind of message is given a sample.
                 Body::Fail(_) | Body::Publish { .. } | Body::Update { .. } | Body::Module => return None,
                 Body::VoteRequest | Body::Vote | Body::ManualFailover => return None,

@@ -9,6 +9,7 @@ mod seeds;
 mod ack_groups;
 mod cases;
 mod epochs;
+mod incomplete_replicas;
 mod message_filters;
 mod migrations;
 mod open_votes;

@@ -96,6 +96,7 @@ pub struct Node {
     is_in_sync: bool,
     /// The replication link has died silently, while the cluster bus works.
     pub is_stream_stalled: bool,
+    pub has_skipped_command: bool,
     writes_paused_until: i64,
     /// When the initial load finishes. `None` once it has finished.
     loads_until: Option<i64>,
@@ -266,6 +267,7 @@ impl World {
             clock: Clock { since: self.now, reading: self.now, drift: 0 },
             offset: 0,
             is_stream_stalled: false,
+            has_skipped_command: false,
             has_keys: None,
             synced_until: self.now,
             source: None,
@@ -348,7 +350,8 @@ impl World {
         let is_in_sync = node.is_some_and(|node| node.is_in_sync);
         let is_loading = node.is_some_and(|node| node.loads_until.is_some());
         let has_keys = node.and_then(|node| node.has_keys).unwrap_or(offset > 0);
-        Facts { now, wall, offset, data_age: age, is_loading, is_in_sync, has_keys }
+        let has_skipped_command = node.is_some_and(|node| node.has_skipped_command);
+        Facts { now, wall, offset, data_age: age, is_loading, is_in_sync, has_keys, has_skipped_command }
     }
 
     fn schedule(&mut self, delay: i64, event: Event) {

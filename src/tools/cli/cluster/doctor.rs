@@ -255,6 +255,8 @@ fn node_problems(
         };
         problems.push(format!("This replica's link to its master is {status}{reason}"));
     }
+    let failover = node_facts.info_field("cluster_failover");
+    problems.extend(failover.and_then(|text| text.strip_prefix("no automatic promotion. ")).map(str::to_owned));
     if let Some((what, advice)) = bus_secret::mismatch(&node_facts.fields) {
         problems.push(format!("{what}: {advice}"));
     }

@@ -8,6 +8,7 @@ mod bus_access;
 mod databases;
 mod failover;
 pub mod fixture;
+mod incomplete_replicas;
 mod no_tie_breaker;
 mod queries;
 mod query_clients;

@@ -209,6 +209,8 @@ impl Shard {
 
     /// Shuts a node down cleanly.
     pub fn stop(&mut self, number: usize) {
+        let offset = self.members[number].write_offset;
+        self.world.input(number, |core, facts| core.announce_final_offset(facts, offset, None));
         self.world.stop(number);
         if !self.has_aof {
             return self.save(number);
