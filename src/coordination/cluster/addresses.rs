@@ -11,7 +11,7 @@ use super::nodes::{Address, Flags, Host, Link, Node, Peer};
 use super::wire::Message;
 
 /// How long to wait for a reply from a node's recorded address when the node appears to have moved.
-pub(super) const PROBE_MS: i64 = 1_000;
+const PROBE_MS: i64 = 1_000;
 
 /// The address that `cluster-announce-client-*` advertises to clients instead of the one that other nodes use. Empty or
 /// 0 means not set.

@@ -9,7 +9,7 @@
 //! ```text
 //! ID HOST:PORT@BUSPORT[,HOSTNAME] FLAGS MASTER PING-SENT PONG-RECEIVED CONFIG-EPOCH LINK SLOTS...
 //! vars currentEpoch N lastVoteEpoch N shardId ID [hadKeys 1] [foreignKeys 1] [staleAof 1]
-//!     [votersEpoch N] [votersPinned 1] [openVote ID,EPOCH,SLOTS...]...
+//!     [uncheckedFiles 1] [votersEpoch N] [votersPinned 1] [openVote ID,EPOCH,SLOTS...]...
 //! ```
 
 use std::collections::BTreeMap;
@@ -136,10 +136,11 @@ impl Cluster {
         };
         let foreign = if self.data.is_foreign { " foreignKeys 1" } else { "" };
         let aof = if self.data.is_aof_stale { " staleAof 1" } else { "" };
+        let unchecked = if self.data.has_unchecked_files { " uncheckedFiles 1" } else { "" };
         let pinned = if self.voters.config.is_pinned { " votersPinned 1" } else { "" };
         let voters_epoch = self.voter_config_epoch().map_or_else(String::new, |epoch| format!(" votersEpoch {epoch}"));
         let shard = self.nodes().me().shard.map_or_else(String::new, |id| format!(" shardId {id}"));
-        let rest = format!("{voters_epoch}{pinned}{}{}", self.open_vote_vars(), self.access_vars());
+        let rest = format!("{unchecked}{voters_epoch}{pinned}{}{}", self.open_vote_vars(), self.access_vars());
         let vars = format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{aof}{rest}\n");
         self.node_lines(facts, &slots, None) + &vars
     }
@@ -187,6 +188,7 @@ impl Cluster {
         (cluster.data.had_keys, cluster.data.is_foreign) = (vars.had_keys, vars.is_foreign);
         cluster.data.is_aof_stale = vars.is_aof_stale;
         cluster.data.has_position_file = vars.has_position_file;
+        cluster.data.has_unchecked_files = vars.has_unchecked_files;
         cluster.voters.config.is_pinned = vars.is_pinned;
         cluster.expect_voter_config(vars.voters_epoch);
         let all: Vec<(usize, Line<'_>)> = std::iter::once(own).chain(nodes).collect();
@@ -371,6 +373,7 @@ struct Vars {
     is_foreign: bool,
     is_aof_stale: bool,
     has_position_file: bool,
+    has_unchecked_files: bool,
     is_pinned: bool,
     voters_epoch: u64,
     shard: Option<NodeId>,
@@ -391,6 +394,7 @@ fn parse_vars(words: &[&[u8]]) -> Result<Vars, String> {
             b"foreignKeys" => vars.is_foreign = number? > 0,
             b"staleAof" => vars.is_aof_stale = number? > 0,
             b"positionFile" => vars.has_position_file = number? > 0,
+            b"uncheckedFiles" => vars.has_unchecked_files = number? > 0,
             b"votersPinned" => vars.is_pinned = number? > 0,
             b"votersEpoch" => vars.voters_epoch = number?,
             b"shardId" => vars.shard = RunId::parse(value),

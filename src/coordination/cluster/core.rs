@@ -293,7 +293,7 @@ impl Cluster {
             self.update_sender(facts, sender, message);
         }
         let Some(payload) = message.body.ping_payload() else {
-            return self.on_control_message(facts, via, known, message);
+            return self.on_control_message(facts, known, message);
         };
         if let Via::Incoming { remote, local, .. } = via {
             let is_meet = matches!(message.body, Body::Meet(_));
@@ -371,7 +371,7 @@ impl Cluster {
         let node = &mut self.nodes[sender];
         node.data_received = Some(facts.now);
         node.offset = message.offset;
-        if message.is_paused {
+        if message.is_paused || message.lease_header.is_some_and(|header| header.is_released) {
             node.paused_at = Some(facts.now);
         }
         node.flags.set(Flags::NO_FAILOVER, message.flags.has(Flags::NO_FAILOVER));
@@ -392,7 +392,7 @@ impl Cluster {
     }
 
     /// Handles every message other than PING, PONG and MEET. Messages from unknown nodes are ignored.
-    fn on_control_message(&mut self, facts: &Facts, via: Via, sender: Option<Peer>, message: &Message) {
+    fn on_control_message(&mut self, facts: &Facts, sender: Option<Peer>, message: &Message) {
         let Some(sender) = sender.filter(|sender| *sender != MYSELF) else { return };
         if matches!(message.body, Body::VoteRequest | Body::ManualFailover) {
             self.nodes[sender].failover_requested_at = Some(facts.now);
@@ -409,7 +409,8 @@ impl Cluster {
                 let (is_sharded, channel, message) = (*is_sharded, channel.clone(), message.clone());
                 self.push_action(Action::Deliver { is_sharded, channel, message });
             }
-            Body::VoteRequest if message.current_epoch == 0 => self.on_successor_awaits_disk(facts, sender),
+            // A replica of Redstart 0.7.0 sends this while its fsync runs. It requests no vote.
+            Body::VoteRequest if message.current_epoch == 0 => {}
             Body::VoteRequest if self.has_voter_config() => self.on_config_vote_request(facts, sender, message),
             Body::Vote if self.has_voter_config() || self.nodes.me().is_master() => {
                 self.on_config_vote(facts, sender, message)
@@ -421,7 +422,7 @@ impl Cluster {
             Body::Update { node, config_epoch, slots } => self.on_update(facts, *node, *config_epoch, slots),
             Body::AckGroup(report) => self.on_group_message(facts, sender, message, report),
             Body::DataReport { master, age_ms, report } => self.on_data_report(facts, *master, *age_ms, *report),
-            Body::ManualFailover => self.on_manual_failover_request(facts, via, sender, message),
+            Body::ManualFailover => self.on_manual_failover_request(facts, sender, message),
             Body::Module | Body::Ping(_) | Body::Pong(_) | Body::Meet(_) => {}
         }
     }

@@ -37,6 +37,8 @@ pub struct LoadedFiles {
     pub(crate) is_aof_with_keys: bool,
     /// The files were written after this node's shard had received all of its slots.
     pub(crate) has_slot_data: bool,
+    /// The files are those of a clean shutdown, or a snapshot that the operator has put in place.
+    pub is_deliberate: bool,
 }
 
 impl LoadedFiles {
@@ -50,6 +52,7 @@ impl LoadedFiles {
             is_intact_aof: freshness.is_intact_aof,
             is_aof_with_keys: freshness.is_aof_with_keys,
             has_slot_data: freshness.is_intact_aof || snapshot_covers_shard,
+            is_deliberate: freshness.matches_shutdown,
         }
     }
 }
@@ -65,6 +68,8 @@ pub struct DataState {
     pub(crate) is_aof_stale: bool,
     /// nodes.conf says that the position file is current. Servers that do not maintain that file drop this flag.
     pub(crate) has_position_file: bool,
+    /// nodes.conf says that this master was shut down during its restart check, so a replica may still be ahead.
+    pub(crate) has_unchecked_files: bool,
     pub(crate) files: LoadedFiles,
     /// The current epoch in nodes.conf at the start, which includes the epochs that a candidate has reserved.
     pub(super) loaded_epoch: u64,
@@ -103,6 +108,9 @@ impl Cluster {
     /// A replica that has loaded its own files, or is loading them at startup, may not know its offset. It advertises
     /// the estimate for its files, and at least 1, to rank above an empty replica.
     pub fn advertised_offset(&self, facts: &Facts) -> u64 {
+        if let Some(check) = &self.restart_check {
+            return check.offset;
+        }
         let is_replica = self.nodes.me().master.is_some();
         let is_initial_load = facts.is_loading && !self.data.has_loaded;
         let has_nothing = is_replica && (self.data.is_foreign || facts.is_loading && !is_initial_load);
@@ -161,12 +169,13 @@ impl Cluster {
 
     /// Describes the loaded files for [`Cluster::loaded`]. The position file replaces `is_aof_stale` from now on.
     pub fn describe_files(&mut self, files: LoadedFiles, moved_slots: SlotSet) {
-        if !self.data.has_position_file {
+        let was_unchecked = std::mem::take(&mut self.data.has_unchecked_files);
+        if !self.data.has_position_file || was_unchecked {
             self.save_later();
         }
         self.data.has_position_file = true;
         self.data.is_aof_stale = false;
-        self.data.files = files;
+        self.data.files = LoadedFiles { is_deliberate: files.is_deliberate && !was_unchecked, ..files };
         self.data.history = files.last_history;
         self.data.moved_slots = moved_slots;
     }
@@ -183,9 +192,13 @@ impl Cluster {
         }
     }
 
-    /// Records for nodes.conf whether this node has keys, without waiting `EMPTY_MS` for an empty dataset. Called at a
-    /// clean shutdown.
+    /// Records for nodes.conf whether this node has keys, without waiting `EMPTY_MS` for an empty dataset, and whether
+    /// they may be outdated. Called at a clean shutdown.
     pub(super) fn record_final_data_state(&mut self, facts: &Facts) {
+        if self.may_have_old_data() && !self.data.files.is_deliberate {
+            self.data.has_unchecked_files = true;
+            self.save_later();
+        }
         if self.data.had_keys && !facts.has_keys && !facts.is_loading && !self.may_have_old_data() {
             self.data.had_keys = false;
             self.save_later();

@@ -250,6 +250,7 @@ impl Cluster {
     /// Handles the result of a connection attempt, or the loss of an outgoing link.
     pub fn on_link(&mut self, facts: &Facts, peer: Peer, is_up: bool) {
         let Some(node) = self.nodes.get_mut(peer) else { return };
+        node.refuses_connections = false;
         if is_up {
             node.link = Link::Up { since: facts.now, created: facts.wall };
             // A new connection does not prove that the node is alive, so this keeps the time of an earlier unanswered
@@ -260,6 +261,11 @@ impl Cluster {
             node.ping_sent.get_or_insert(facts.now);
             self.on_link_lost_during_failover(facts, peer);
         }
+    }
+
+    /// Records that the failure just reported to `on_link` was a refused connection.
+    pub fn on_connection_refused(&mut self, peer: Peer) {
+        self.nodes.get_mut(peer).into_iter().for_each(|node| node.refuses_connections = true);
     }
 
     pub(super) fn maintain_links(&mut self, facts: &Facts) {

@@ -15,8 +15,7 @@
 
 use redstart_base::millis::Millis;
 
-use super::addresses::{PROBE_MS, announced_address};
-use super::core::{Action, Cluster, Facts, Level, To, Via};
+use super::core::{Action, Cluster, Facts, Level, To};
 use super::election::FORCED_VOTE_GAP_MS;
 use super::nodes::{MYSELF, Peer};
 use super::restart_check::REQUEST_MS;
@@ -198,7 +197,7 @@ impl Cluster {
         if let Some(master) = self.nodes.me().master.filter(|_| !self.is_bus_suspended(facts))
             && !self.reserve_epochs(facts)
         {
-            // A request for epoch 0 asks the master to keep waiting.
+            // A request for epoch 0 asks a master that runs Redstart 0.7.0 to keep waiting.
             let mut request = self.message(facts, Body::VoteRequest);
             (request.current_epoch, request.is_forced) = (0, true);
             self.push_action(Action::Send(To::Peers(vec![master]), request));
@@ -206,20 +205,10 @@ impl Cluster {
         self.run_election(facts);
     }
 
-    /// Returns true if a restarted master's request may come from another server with a copy of its nodes.conf. A master
-    /// with several addresses can connect from any of them, but its reply at the recorded one then confirms the request.
-    fn may_be_from_copy(&self, facts: &Facts, via: Via, master: Peer, request: &Message) -> bool {
-        let Via::Incoming { remote, .. } = via else { return false };
-        let node = &self.nodes[master];
-        // A master may have moved. A busy replica would adopt the new address only after the requests have ended.
-        let has_left = node.ping_sent.is_some_and(|at| facts.now.since(at) > PROBE_MS);
-        announced_address(remote, request) != node.address && !node.has_replied_without_lease && !has_left
-    }
-
-    pub(super) fn on_manual_failover_request(&mut self, facts: &Facts, via: Via, from: Peer, message: &Message) {
+    pub(super) fn on_manual_failover_request(&mut self, facts: &Facts, from: Peer, message: &Message) {
         let is_from_restarted_master =
             self.nodes.me().master == Some(from) && message.lease_header.is_some_and(|header| header.is_released);
-        if is_from_restarted_master && !self.may_be_from_copy(facts, via, from, message) {
+        if is_from_restarted_master && self.is_master_waiting(facts, from) {
             let reason = "The master has restarted with older data. Starting a forced failover.";
             return self.take_over_on_request(facts, reason);
         }

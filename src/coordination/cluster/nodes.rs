@@ -163,6 +163,8 @@ pub struct Node {
     pub slots: u32,
     pub master: Option<Peer>,
     pub link: Link,
+    /// The last connection attempt was refused, so no process listens at the node's address.
+    pub(super) refuses_connections: bool,
     /// The link was opened to the node's host name instead of its recorded address.
     pub(crate) is_by_name: bool,
     /// When to connect to the node's host name, if the node is still unreachable then.
@@ -194,7 +196,7 @@ pub struct Node {
     pub(crate) failover_requested_at: Option<Millis>,
     /// That request was a vote request without the forced flag.
     pub(super) has_unforced_request: bool,
-    /// When this master was last known to have paused its writes for a manual failover.
+    /// When this master was last known to have paused its writes, for a manual failover or after a restart.
     pub(super) paused_at: Option<Millis>,
     pub offset: u64,
     /// How much data this master had, and when. It is dropped when the master answers again.
@@ -265,6 +267,7 @@ impl Node {
             slots: 0,
             master: None,
             link: Link::Down,
+            refuses_connections: false,
             is_by_name: false,
             next_hostname_probe: None,
             created: now,

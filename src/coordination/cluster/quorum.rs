@@ -64,7 +64,7 @@ impl Cluster {
         self.is_majority(may_vote) || self.settings.voters == Policy::Masters && self.is_master_majority(may_answer)
     }
 
-    fn ping_limit(&self) -> i64 {
+    pub(super) fn ping_limit(&self) -> i64 {
         PING_LIMIT_MS.min(self.settings.node_timeout)
     }
 

@@ -1,9 +1,12 @@
 //! Failover of a restarted master to a replica that has newer data than the master's files.
 //!
 //! Redis lets the replicas copy whatever the master has loaded, even an old snapshot or nothing. Here the master first
-//! compares its replication id and offset with those of its replicas, and refuses clients and syncs for a bounded
-//! time. If a replica is ahead, the master asks it for a forced failover. The master keeps voting meanwhile, so several
+//! compares its replication id and offset with those of its replicas, and refuses clients and syncs meanwhile.
+//! If a replica is ahead, the master asks it for a forced failover. The master keeps voting meanwhile, so several
 //! masters can do this at once.
+//!
+//! The master waits until each replica has proved not to be ahead, or has been silent for the node timeout. It waits
+//! only for a ping if the replica is known to be down, or if the operator has chosen the files.
 //!
 //! Only a replica that has synchronized since its own start counts. After a full restart or a restore from a backup,
 //! the master's files therefore prevail. An AOF with keys also prevails over an empty replica, because removing a
@@ -19,16 +22,11 @@ use super::nodes::{Flags, MYSELF, Node, Peer};
 use super::wire::{Body, LeaseHeader};
 use crate::recency::Recency;
 
-/// How long a restarted master waits for its replicas to respond. This equals the time for which a Redis master refuses
-/// writes after it starts.
-const DISCOVERY_MS: i64 = 2_000;
 /// How long a restarted master waits for its remaining replicas, which may have more data, before it chooses the
 /// replica that takes over.
 const CHOICE_MS: i64 = 500;
-/// How long a restarted master waits for the chosen replica to win its election.
-const ELECTION_MS: i64 = 3_000;
-/// That wait lasts up to this long while the election waits for a disk.
-const SLOW_ELECTION_MS: i64 = 15_000;
+/// An election needs this many fsyncs in sequence. The check lasts at most as long as they may take.
+const ELECTION_SYNCS: i64 = 3;
 /// How long a master's request that a replica take over is valid. The master repeats the request, and waits for the
 /// last one to expire before it accepts writes.
 pub(super) const REQUEST_MS: i64 = 1_000;
@@ -36,16 +34,12 @@ pub(super) const REQUEST_MS: i64 = 1_000;
 #[derive(Clone, Copy, Debug)]
 pub struct RestartCheck {
     /// The replication offset of the data that this master has loaded.
-    offset: u64,
-    /// When this master started its current wait for a replica to respond or to take over.
-    since: Millis,
-    /// False until the first tick. The rest of the startup, with its fsyncs, must not shorten the wait.
-    has_begun: bool,
-    successor: Option<Peer>,
-    /// When this master chose `successor`.
-    asked_at: Millis,
-    /// The current epoch halfway through the usual wait for the election.
-    epoch: u64,
+    pub(super) offset: u64,
+    /// Since when a quorum has responded. `None` until the first tick, because the rest of the startup, with its fsyncs,
+    /// must not shorten the wait.
+    since: Option<Millis>,
+    /// The replica that this master has last asked to take over, and when.
+    request: Option<(Peer, Millis)>,
     /// This master has repeated a promotion that its files do not record.
     pub(super) has_files_of_a_replica: bool,
 }
@@ -62,93 +56,91 @@ impl Cluster {
     }
 
     pub(super) fn begin_restart_check(&mut self, facts: &Facts, offset: u64) {
-        let now = facts.now;
-        self.restart_check = Some(RestartCheck {
-            offset,
-            since: now,
-            has_begun: false,
-            successor: None,
-            asked_at: now,
-            epoch: 0,
-            has_files_of_a_replica: false,
-        });
+        self.restart_check = Some(RestartCheck { offset, since: None, request: None, has_files_of_a_replica: false });
         // A master that is the only voter needs no other node, so its state may be `ok` already.
         self.update_state(facts);
     }
 
     pub(super) fn tick_restart_check(&mut self, facts: &Facts) {
         let Some(mut restart) = self.restart_check else { return };
-        // Keep resetting the wait for a replica while no quorum responds: the cluster is down and no election can
-        // succeed.
-        let is_present = |peer| self.is_responsive(facts, peer) || self.nodes[peer].is_displaced();
-        if !restart.has_begun || !self.is_majority(is_present) {
-            restart.has_begun = true;
-            restart.since = facts.now;
-        }
-        let replicas = || self.nodes.replicas_of(MYSELF);
-        let all_respond = replicas().all(|(peer, _)| self.is_responsive(facts, peer));
-        let files = LoadedFiles { offset: restart.offset, ..self.data.files };
-        let has_last_history = |node: &Node| {
-            node.lease_header.is_some_and(|header| header.history.is_none() || header.history == files.last_history)
-        };
-        let is_successor = |node: &Node| {
-            can_take_over(node, restart.has_files_of_a_replica)
-                && should_replace(&files, restart.has_files_of_a_replica, node)
-        };
-        let best = replicas()
-            .filter(|(_, node)| is_successor(node))
-            .filter(|(peer, _)| self.is_responsive(facts, *peer))
-            .max_by_key(|(_, node)| (has_last_history(node), node.offset));
-        let is_useless = all_respond && best.is_none();
-        if let Some((peer, node)) = best
-            && restart.successor.is_none()
-            && (all_respond || facts.now.since(restart.since) > CHOICE_MS)
-        {
-            let text = format!(
-                "Replica {} has newer data than this master has loaded (replication offset {} against {}). Asking it \
-                 to take over. To restore a backup, stop the replicas first.",
-                node.display_name(),
-                node.offset,
-                restart.offset
-            );
-            self.log(Level::Warning, text);
-            (restart.since, restart.successor) = (facts.now, Some(peer));
-            restart.asked_at = facts.now;
-        }
-        // An election that fails keeps taking new epochs, whereas one that waits for a disk does not.
-        if facts.now.since(restart.since) < ELECTION_MS / 2 {
-            restart.epoch = self.current_epoch;
-        }
-        let awaits_disk = |peer: Peer| {
-            let is_slow = restart.epoch == self.current_epoch || !self.storage.is_idle();
-            self.requests_votes(facts, peer) && (is_slow || self.nodes[peer].has_unforced_request)
-        };
-        let limit = match restart.successor {
-            None => DISCOVERY_MS,
-            Some(peer) if awaits_disk(peer) => SLOW_ELECTION_MS,
-            Some(_) => ELECTION_MS,
-        };
-        if is_useless || facts.now.since(restart.since) > limit || !self.nodes.me().owns_slots() {
-            if restart.successor.is_some() {
+        self.nodes[MYSELF].paused_at = Some(facts.now);
+        // Keep resetting the wait while no quorum responds: the cluster is down and no election can succeed.
+        let has_quorum = self.is_majority(|peer| self.is_responsive(facts, peer) || self.nodes[peer].is_displaced());
+        let since = restart.since.filter(|_| has_quorum).unwrap_or(facts.now);
+        restart.since = Some(since);
+        // A displaced master does not stop the cluster, but casts no vote either.
+        let can_elect = self.is_majority(|peer| self.is_responsive(facts, peer));
+        let limit = if can_elect { ELECTION_SYNCS.saturating_mul(self.sync_limit_ms()) } else { self.ping_limit() };
+        let waits = facts.now.since(since) <= limit
+            && self.nodes.replicas_of(MYSELF).any(|(peer, _)| self.waits_for_replica(facts, &restart, since, peer));
+        let has_open_request = restart.request.is_some_and(|(_, at)| facts.now.since(at) <= REQUEST_MS);
+        if !(waits || has_open_request) || !self.nodes.me().owns_slots() {
+            if restart.request.is_some() {
                 self.require_new_lease(facts);
             }
             return self.keep_loaded_data(facts, restart.offset);
         }
-        self.restart_check = Some(restart);
-        if let Some(successor) = restart.successor.filter(|_| facts.now.since(restart.since) < limit - REQUEST_MS) {
+        if let Some(successor) = self.choose_successor(facts, &restart, since).filter(|_| waits) {
+            if restart.request.replace((successor, facts.now)).is_none_or(|(asked, _)| asked != successor) {
+                let text = format!(
+                    "Replica {} has newer data than this master has loaded (replication offset {} against {}). Asking \
+                     it to take over. To restore a backup, stop the replicas first.",
+                    self.nodes[successor].display_name(),
+                    self.nodes[successor].offset,
+                    restart.offset
+                );
+                self.log(Level::Warning, text);
+            }
             self.send(facts, To::Peers(vec![successor]), Body::ManualFailover);
         }
+        self.restart_check = Some(restart);
     }
 
-    /// Restarts the wait for the election, because `sender` is still making its epoch durable.
-    pub(super) fn on_successor_awaits_disk(&mut self, facts: &Facts, sender: Peer) {
-        let limit = self.sync_limit_ms();
-        if let Some(restart) = &mut self.restart_check
-            && restart.successor == Some(sender)
-            && facts.now.since(restart.asked_at) < limit
-        {
-            restart.since = facts.now;
+    /// Returns true if the last message of `replica` shows that it can and should take over.
+    fn is_successor(&self, restart: &RestartCheck, replica: &Node) -> bool {
+        let files = LoadedFiles { offset: restart.offset, ..self.data.files };
+        can_take_over(replica, restart.has_files_of_a_replica)
+            && should_replace(&files, restart.has_files_of_a_replica, replica)
+    }
+
+    /// Returns true if this replica has newer data, or may have, and has not been silent for too long.
+    fn waits_for_replica(&self, facts: &Facts, restart: &RestartCheck, since: Millis, peer: Peer) -> bool {
+        let node = &self.nodes[peer];
+        let is_successor = self.is_successor(restart, node);
+        if self.is_responsive(facts, peer) {
+            return is_successor;
         }
+        let silent_since = node.data_received.filter(|_| is_successor).map_or(since, |at| at.max(since));
+        // A replica whose process has ended loses its claim, because it will not have synced since its next start.
+        let is_gone = node.refuses_connections || node.is_failing() || node.is_displaced();
+        let is_unneeded = !is_successor && (self.data.files.is_deliberate || node.flags.has(Flags::NO_FAILOVER));
+        facts.now.since(silent_since)
+            <= if is_gone || is_unneeded { self.ping_limit() } else { self.settings.node_timeout }
+    }
+
+    /// Returns the replica to ask now. The choice changes only if that replica fails, so that elections do not compete.
+    fn choose_successor(&self, facts: &Facts, restart: &RestartCheck, since: Millis) -> Option<Peer> {
+        let replicas = || self.nodes.replicas_of(MYSELF);
+        let all_respond = replicas().all(|(peer, _)| self.is_responsive(facts, peer));
+        if restart.request.is_none() && !all_respond && facts.now.since(since) <= CHOICE_MS {
+            return None;
+        }
+        let has_last_history = |node: &Node| {
+            let last = self.data.files.last_history;
+            node.lease_header.is_some_and(|header| header.history.is_none() || header.history == last)
+        };
+        let is_asked = |peer: Peer| restart.request.is_some_and(|(asked, _)| asked == peer);
+        replicas()
+            .filter(|(peer, node)| self.is_responsive(facts, *peer) && self.is_successor(restart, node))
+            .max_by_key(|(peer, node)| (is_asked(*peer), has_last_history(node), node.offset))
+            .map(|(peer, _)| peer)
+    }
+
+    /// Returns true if this replica's master has confirmed in a recent PONG that it still waits. Its request alone does
+    /// not show that: it may have been delayed until after the check, or come from a copy of the master.
+    pub(super) fn is_master_waiting(&self, facts: &Facts, master: Peer) -> bool {
+        let max_age_ms = REQUEST_MS.max(self.settings.node_timeout / 2);
+        self.nodes[master].has_replied_without_lease && self.nodes[master].has_run_since(facts.now.plus(-max_age_ms))
     }
 
     /// Ends the wait without a failover, and logs a warning if that is known to lose data.

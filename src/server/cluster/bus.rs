@@ -141,7 +141,13 @@ impl Server {
             Event::Up => self.on_bus_link_change(link, end, true),
             Event::Failed { error, .. } => {
                 self.log_bus_connect_failure(end, &reason(&error));
+                let is_main_link = |node: &ClusterNode, peer| node.outgoing.get(peer) == Some(&link);
+                let is_refused = error.kind() == std::io::ErrorKind::ConnectionRefused
+                    && matches!((&self.cluster, &end), (Some(node), BusLink::Outgoing(peer)) if is_main_link(node, peer));
                 self.on_bus_link_change(link, end, false);
+                if is_refused && let (Some(node), BusLink::Outgoing(peer)) = (&mut self.cluster, end) {
+                    node.core.on_connection_refused(peer);
+                }
             }
             Event::Closed(_) => self.on_bus_link_change(link, end, false),
         }

@@ -43,6 +43,7 @@ use redstart_coordination::cluster::nodes::Link;
 use redstart_coordination::cluster::voters::Policy;
 use redstart_coordination::cluster::wire::Kind;
 use redstart_coordination::cluster::{Address, ClientAddress, Cluster, Facts, Host, NodeId, Peer, Settings};
+use redstart_coordination::repl::freshness::DataSource;
 use redstart_os::net::Listener;
 use redstart_os::sys::clock::monotonic_ns;
 use redstart_store::call::ClientRef;
@@ -261,7 +262,11 @@ impl Server {
             keys::check_databases(&self.ks)?;
         }
         let freshness = node.assess_files(&self.bio, &self.replication, &self.persistence);
-        let files = LoadedFiles::new(&freshness, self.replication.slot_records.snapshot_covers_shard(&node.core));
+        let mut files = LoadedFiles::new(&freshness, self.replication.slot_records.snapshot_covers_shard(&node.core));
+        // After a crash, only a snapshot that this server has not written is exempt from `loaded_after_crash`.
+        files.is_deliberate |= self.persistence.source == DataSource::Snapshot
+            && self.persistence.evidence.shutdown_record.is_none()
+            && self.persistence.loaded_after_crash.is_none();
         // Use the offset of the files, because deleting expired keys has advanced the current one.
         facts.offset = files.offset;
         self.replication.group.core().into_iter().for_each(|group| node.core.read_group(group, None));

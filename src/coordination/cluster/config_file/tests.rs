@@ -149,7 +149,8 @@ fn slow_start_does_not_use_up_the_wait_for_a_replica() {
     );
     let mut cluster = load(&text).unwrap();
     cluster.loaded(&facts(), &crate::cluster::SlotSet::default());
-    for (elapsed, waits) in [(5_000, true), (6_900, true), (7_100, false)] {
+    let timeout = cluster.settings.node_timeout;
+    for (elapsed, waits) in [(5_000, true), (4_900 + timeout, true), (5_100 + timeout, false)] {
         cluster.tick(&Facts { now: facts().now.plus(elapsed), ..facts() });
         assert_eq!(cluster.may_have_old_data(), waits, "after {elapsed} ms");
     }

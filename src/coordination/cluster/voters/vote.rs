@@ -323,17 +323,18 @@ impl Cluster {
             }
         }
         if !message.is_forced && self.is_behind_paused_master(facts, candidate, message.offset) {
-            return Some("the candidate lacks writes of its master, which has only paused for a manual failover");
+            return Some("the candidate lacks writes of its master, which has only paused");
         }
         let id = self.nodes[candidate].id;
         self.epoch_refusal(message.current_epoch).or_else(|| self.must_wait(facts, id, slots, message.is_forced))
     }
 
-    /// A paused master holds no write lease, so no grant protects it from a replica that considers it failed.
+    /// A master that has paused for a manual failover or a restart check holds no write lease, so no grant protects it
+    /// from a replica that considers it failed.
     fn is_behind_paused_master(&self, facts: &Facts, candidate: Peer, offset: u64) -> bool {
         let Some(master) = self.nodes[candidate].master else { return false };
         let has_paused = self.nodes[master].paused_at.is_some_and(|at| facts.now.since(at) <= self.grant_expiry_ms());
-        has_paused && offset < if master == MYSELF { facts.offset } else { self.nodes[master].offset }
+        has_paused && offset < if master == MYSELF { self.advertised_offset(facts) } else { self.nodes[master].offset }
     }
 
     pub(super) fn epoch_refusal(&self, epoch: u64) -> Option<&'static str> {

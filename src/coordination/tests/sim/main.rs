@@ -17,6 +17,7 @@ mod operations;
 mod rejected_commands;
 mod repeated_changes;
 mod resets;
+mod restart_waits;
 mod restarts;
 mod rule_mutations;
 mod scenarios;

@@ -281,7 +281,8 @@ fn restarted_master_keeps_its_shard_if_the_disk_of_its_replica_hangs() {
         hang_disk(&mut world, replica);
         world.nodes[0].offset = 0;
         world.restart(0);
-        world.until("the shard accepts writes", 3 * NODE_TIMEOUT, |w| w.writes(0) || is_master(w, replica));
+        // The replica falls silent after two node timeouts, and the master waits one more.
+        world.until("the shard accepts writes", 3 * NODE_TIMEOUT + 1_000, |w| w.writes(0) || is_master(w, replica));
         assert!(!is_master(&world, replica));
     }
 }

@@ -590,6 +590,10 @@ impl World {
                         self.nodes[from].conns.remove(&peer);
                     }
                     self.input(from, |core, facts| core.on_link(facts, peer, is_up));
+                    let to = self.conns[conn].to;
+                    if !is_up && !self.nodes[to].is_up && !self.is_cut(from, to) && !self.is_cut(to, from) {
+                        self.nodes[from].core.on_connection_refused(peer);
+                    }
                 }
             }
             Event::Synced(number) => self.complete_sync_if_due(number),

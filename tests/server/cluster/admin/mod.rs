@@ -16,6 +16,7 @@ mod query_links;
 mod query_model;
 mod recovery;
 mod resharding;
+mod restart_waits;
 mod restarts;
 mod scan;
 mod secret;

@@ -5,7 +5,6 @@ use super::fixture::{LONG_TIMEOUT, PROMPTLY, SHORT_TIMEOUT, cli, form, form_from
 use crate::fixtures::nodes::{Cluster, Node, copy_of};
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, bulk, encode_request, status, wait_until};
-use nix::sys::signal::Signal;
 use std::time::Duration;
 
 /// Options that make a node take three seconds to load the keys of `slow_keys`. The node replies to clients while it
@@ -462,24 +461,6 @@ fn backup_restored_while_the_replica_may_not_fail_over_replaces_its_data() {
     cluster[1].ok("CONFIG SET cluster-replica-no-failover yes");
     cluster.wait("the replica announces it", || cluster[1].myself_line().contains("nofailover"));
     cluster[0].stop();
-    assert_start_keeps_role(&mut cluster, "old");
-}
-
-#[test]
-fn master_with_an_old_snapshot_serves_if_its_replica_does_not_answer() {
-    let mut cluster = shard_with_old_snapshot();
-    cluster[1].signal(Signal::SIGSTOP);
-    cluster[0].kill();
-    cluster[0].start();
-    wait_until("the master to serve", || cluster[0].run("GET {b}") == bulk("old"));
-}
-
-#[test]
-fn master_with_an_old_snapshot_serves_if_its_replica_cannot_win_the_election() {
-    let mut cluster = shard_with_old_snapshot();
-    // Type 6 is FAILOVER_AUTH_ACK, a vote.
-    cluster[1].ok("DEBUG DROP-CLUSTER-PACKET-FILTER 6");
-    cluster[0].kill();
     assert_start_keeps_role(&mut cluster, "old");
 }
 

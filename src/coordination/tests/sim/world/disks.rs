@@ -117,7 +117,12 @@ pub struct Shard {
 impl Shard {
     /// Forms a cluster, and models the data of its first shard.
     pub fn formed(masters: usize, replicas: usize, has_aof: bool, seed: u64) -> Shard {
-        let mut world = World::formed(masters, replicas, seed);
+        Shard::of(World::formed(masters, replicas, seed), masters, has_aof)
+    }
+
+    /// Models the data of the first shard of a cluster that has just been formed.
+    pub fn of(mut world: World, masters: usize, has_aof: bool) -> Shard {
+        let replicas = world.nodes.len() / masters - 1;
         let member = |number: usize| Member {
             writes: Vec::new(),
             disk: Disk { aof: has_aof.then(Aof::default), ..Disk::default() },
