@@ -54,6 +54,7 @@ use super::exec::checks::SlowPathFlags;
 use super::exec::pause::{PausePurpose, PauseScope};
 use super::runtime::event_loop::Reactor;
 use super::runtime::links::LinkId;
+use super::runtime::shutdown::ShutdownSave;
 use super::startup;
 
 pub struct ClusterNode {
@@ -305,10 +306,11 @@ impl Server {
     }
 
     /// Notifies the cluster state machine of a clean shutdown, writes nodes.conf if needed, and sends pending messages.
-    pub(super) fn shut_down_cluster(&mut self) {
+    pub(super) fn shut_down_cluster(&mut self, saving: ShutdownSave) {
         let facts = self.cluster_facts();
         // A master that keeps nothing returns with less data than any replica has, so a failover must not wait for it.
-        let keeps_data = self.config.appendonly || !self.config.save.is_empty();
+        let saves = saving == ShutdownSave::Yes || saving == ShutdownSave::ByConfig && !self.config.save.is_empty();
+        let keeps_data = self.config.appendonly || saves;
         if let Some(node) = &mut self.cluster {
             node.secret.save_own_secret(&node.file.key_path());
             // Announce the offset before the final save, which may take longer than the node timeout.

@@ -110,7 +110,7 @@ impl Persistence {
         }
         // Without a record, the next start would count as a crash, and yield to a replica with newer data. A replica
         // needs none for that, and its record could hide the crash of a master in the same directory.
-        let may_have_replicas = position.is_some() && !config.cluster_enabled && config.replicaof.is_none();
+        let may_have_replicas = position.is_some() && config.replicaof.is_none();
         let position = position.filter(|_| !self.aof.differs_from_stream);
         let earlier = position.map(|_| earlier).unwrap_or_default();
         let has_aof = self.aof.has_whole_dataset(config);

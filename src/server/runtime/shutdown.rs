@@ -318,7 +318,7 @@ impl Server {
         }
         // Notify the cluster state machine of the shutdown first. The final save may take so long that this master's
         // write lease expires.
-        self.shut_down_cluster();
+        self.shut_down_cluster(options.saving);
         if self.persistence.aof_rewrite_in_progress() {
             log::warn!("There is a child rewriting the AOF. Killing it!");
         }

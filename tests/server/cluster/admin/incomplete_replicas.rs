@@ -5,14 +5,15 @@ use crate::fixtures::nodes::Cluster;
 use crate::harness::{Reply, bulk, status};
 
 /// Forms three shards, and stops the first master with a value of `{b}` that its replica, node 3, lacks.
-fn stop_beside_lagging_replica(options: &str) -> Cluster {
+fn stop_beside_lagging_replica(options: &str, command: &[&str]) -> Cluster {
     let mut cluster = form_with(3, 1, SHORT_TIMEOUT, &format!("--cluster-replica-validity-factor 0 {options}"));
     cluster.wait("the first write", || cluster[0].run("SET {b} old") == status("OK"));
     cluster.wait_replicated(0, 3);
     cluster[3].ok("CONFIG SET masteruser unknown-user masterauth wrong");
     assert_eq!(cluster[0].run("CLIENT KILL TYPE replica"), Reply::Int(1));
     cluster.wait("the second write", || cluster[0].run("SET {b} v") == status("OK"));
-    cluster[0].stop();
+    cluster[0].client().send(command);
+    cluster[0].wait_for_exit();
     cluster
 }
 
@@ -24,7 +25,7 @@ fn wait_for_refusal(cluster: &Cluster) {
 #[test]
 #[ignore = "slow"]
 fn replica_behind_a_stopped_master_waits_for_it_and_the_doctor_says_why() {
-    let mut cluster = stop_beside_lagging_replica("--appendonly yes");
+    let mut cluster = stop_beside_lagging_replica("--appendonly yes", &["SHUTDOWN"]);
     wait_for_refusal(&cluster);
     let (_, report) = tool("redis-cli", &format!("--cluster doctor {}", cluster[1].address()));
     assert!(report.contains("saved at its shutdown") && report.contains("CLUSTER FAILOVER FORCE"), "{report}");
@@ -35,7 +36,7 @@ fn replica_behind_a_stopped_master_waits_for_it_and_the_doctor_says_why() {
 #[test]
 #[ignore = "slow"]
 fn replica_behind_a_stopped_master_takes_over_on_command() {
-    let cluster = stop_beside_lagging_replica("--save 3600 1");
+    let cluster = stop_beside_lagging_replica("", &["SHUTDOWN", "SAVE"]);
     wait_for_refusal(&cluster);
     cluster[3].ok("CLUSTER FAILOVER FORCE");
     cluster.wait("the replica serves", || cluster[3].run("GET {b}") == bulk("old"));
@@ -44,6 +45,8 @@ fn replica_behind_a_stopped_master_takes_over_on_command() {
 #[test]
 #[ignore = "slow"]
 fn replica_behind_a_stopped_master_without_persistence_takes_over() {
-    let cluster = stop_beside_lagging_replica("");
-    cluster.wait("the replica serves", || cluster[3].run("GET {b}") == bulk("old"));
+    for (options, command) in [("", &["SHUTDOWN"][..]), ("--save 3600 1", &["SHUTDOWN", "NOSAVE"])] {
+        let cluster = stop_beside_lagging_replica(options, command);
+        cluster.wait("the replica serves", || cluster[3].run("GET {b}") == bulk("old"));
+    }
 }

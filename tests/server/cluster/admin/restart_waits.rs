@@ -67,14 +67,16 @@ fn crashed_master_does_not_wait_for_a_replica_that_refuses_connections() {
 
 #[test]
 fn master_does_not_wait_for_a_stalled_replica_after_a_clean_stop() {
-    let mut cluster = form_with(1, 1, LONG_TIMEOUT, "--appendonly yes");
-    cluster[0].ok("SET {b} v");
-    cluster.wait_replicated(0, 1);
-    cluster[1].signal(Signal::SIGSTOP);
-    cluster[0].client().send(&["SHUTDOWN", "NOW"]);
-    cluster[0].wait_for_exit();
-    cluster[0].start();
-    wait_for_value(&cluster, PROMPTLY, "v");
+    for options in ["--appendonly yes", "--save 3600 1"] {
+        let mut cluster = form_with(1, 1, LONG_TIMEOUT, options);
+        cluster[0].ok("SET {b} v");
+        cluster.wait_replicated(0, 1);
+        cluster[1].signal(Signal::SIGSTOP);
+        cluster[0].client().send(&["SHUTDOWN", "NOW"]);
+        cluster[0].wait_for_exit();
+        cluster[0].start();
+        wait_for_value(&cluster, PROMPTLY, "v");
+    }
 }
 
 #[test]
