@@ -16,7 +16,7 @@ use super::NodeId;
 use super::access::Trust;
 use super::addresses::ClientAddress;
 use super::voters::Grant;
-use super::wire::LeaseHeader;
+use super::wire::{DataReport, LeaseHeader};
 
 /// The blacklist entries of CLUSTER FORGET are gossiped with a delay and in whole seconds. Two entries whose expiry
 /// times differ by less than this are taken to come from the same command.
@@ -163,6 +163,8 @@ pub struct Node {
     pub slots: u32,
     pub master: Option<Peer>,
     pub link: Link,
+    /// The last connection attempt was refused, so no process listens at the node's address.
+    pub(super) refuses_connections: bool,
     /// The link was opened to the node's host name instead of its recorded address.
     pub(crate) is_by_name: bool,
     /// When to connect to the node's host name, if the node is still unreachable then.
@@ -194,9 +196,13 @@ pub struct Node {
     pub(crate) failover_requested_at: Option<Millis>,
     /// That request was a vote request without the forced flag.
     pub(super) has_unforced_request: bool,
-    /// When this master was last known to have paused its writes for a manual failover.
+    /// When this master was last known to have paused its writes, for a manual failover or after a restart.
     pub(super) paused_at: Option<Millis>,
     pub offset: u64,
+    /// How much data this master had, and when. It is dropped when the master answers again.
+    pub(super) data_report: Option<(DataReport, Millis)>,
+    /// The time of the report for which the local node has last logged that it refuses this replica a vote.
+    pub(super) refused_for: Option<Millis>,
     /// Since when the node has been a master with slots but no working replica.
     pub(crate) orphaned_at: Option<Millis>,
     /// Failure reports about the node: the reporter and the time of its latest report.
@@ -261,6 +267,7 @@ impl Node {
             slots: 0,
             master: None,
             link: Link::Down,
+            refuses_connections: false,
             is_by_name: false,
             next_hostname_probe: None,
             created: now,
@@ -280,6 +287,8 @@ impl Node {
             has_unforced_request: false,
             paused_at: None,
             offset: 0,
+            data_report: None,
+            refused_for: None,
             orphaned_at: None,
             reports: Vec::new(),
             processed_claim: None,

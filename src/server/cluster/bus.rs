@@ -141,7 +141,13 @@ impl Server {
             Event::Up => self.on_bus_link_change(link, end, true),
             Event::Failed { error, .. } => {
                 self.log_bus_connect_failure(end, &reason(&error));
+                let is_main_link = |node: &ClusterNode, peer| node.outgoing.get(peer) == Some(&link);
+                let is_refused = error.kind() == std::io::ErrorKind::ConnectionRefused
+                    && matches!((&self.cluster, &end), (Some(node), BusLink::Outgoing(peer)) if is_main_link(node, peer));
                 self.on_bus_link_change(link, end, false);
+                if is_refused && let (Some(node), BusLink::Outgoing(peer)) = (&mut self.cluster, end) {
+                    node.core.on_connection_refused(peer);
+                }
             }
             Event::Closed(_) => self.on_bus_link_change(link, end, false),
         }
@@ -269,6 +275,10 @@ impl Server {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return false };
         if node.waits_for_disk() || [DROP_ALL, message.body.kind().index() as i64].contains(&node.drop_filter) {
+            return true;
+        }
+        // A PONG would tell the other nodes that the shutdown has failed, and they would discard the final offset.
+        if self.event_loop.exit.is_some() {
             return true;
         }
         if !is_outside_unit && matches!(message.body, Body::ManualFailover) {

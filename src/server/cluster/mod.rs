@@ -43,6 +43,7 @@ use redstart_coordination::cluster::nodes::Link;
 use redstart_coordination::cluster::voters::Policy;
 use redstart_coordination::cluster::wire::Kind;
 use redstart_coordination::cluster::{Address, ClientAddress, Cluster, Facts, Host, NodeId, Peer, Settings};
+use redstart_coordination::repl::freshness::DataSource;
 use redstart_os::net::Listener;
 use redstart_os::sys::clock::monotonic_ns;
 use redstart_store::call::ClientRef;
@@ -53,6 +54,7 @@ use super::exec::checks::SlowPathFlags;
 use super::exec::pause::{PausePurpose, PauseScope};
 use super::runtime::event_loop::Reactor;
 use super::runtime::links::LinkId;
+use super::runtime::shutdown::ShutdownSave;
 use super::startup;
 
 pub struct ClusterNode {
@@ -261,7 +263,11 @@ impl Server {
             keys::check_databases(&self.ks)?;
         }
         let freshness = node.assess_files(&self.bio, &self.replication, &self.persistence);
-        let files = LoadedFiles::new(&freshness, self.replication.slot_records.snapshot_covers_shard(&node.core));
+        let mut files = LoadedFiles::new(&freshness, self.replication.slot_records.snapshot_covers_shard(&node.core));
+        // After a crash, only a snapshot that this server has not written is exempt from `loaded_after_crash`.
+        files.is_deliberate |= self.persistence.source == DataSource::Snapshot
+            && self.persistence.evidence.shutdown_record.is_none()
+            && self.persistence.loaded_after_crash.is_none();
         // Use the offset of the files, because deleting expired keys has advanced the current one.
         facts.offset = files.offset;
         self.replication.group.core().into_iter().for_each(|group| node.core.read_group(group, None));
@@ -300,10 +306,19 @@ impl Server {
     }
 
     /// Notifies the cluster state machine of a clean shutdown, writes nodes.conf if needed, and sends pending messages.
-    pub(super) fn shut_down_cluster(&mut self) {
+    pub(super) fn shut_down_cluster(&mut self, saving: ShutdownSave) {
         let facts = self.cluster_facts();
+        // A master that keeps nothing returns with less data than any replica has, so a failover must not wait for it.
+        let saves = saving == ShutdownSave::Yes || saving == ShutdownSave::ByConfig && !self.config.save.is_empty();
+        let keeps_data = self.config.appendonly || saves;
         if let Some(node) = &mut self.cluster {
             node.secret.save_own_secret(&node.file.key_path());
+            // Announce the offset before the final save, which may take longer than the node timeout.
+            if keeps_data {
+                let offset = self.replication.backlog.data_offset();
+                let equal_id = self.replication.ids.second_with_all_writes(offset).map(|(id, _)| id);
+                node.core.announce_final_offset(&facts, offset, equal_id);
+            }
             node.core.shut_down(&facts);
             self.run_cluster_actions();
             self.flush_cluster_config();
@@ -323,6 +338,7 @@ impl Server {
             is_loading: self.persistence.loading.is_some(),
             is_in_sync: follow.is_some_and(|follow| follow.is_up()),
             has_keys: self.ks.total_keys() > 0,
+            has_skipped_command: self.replication.complete_offset() < self.replication.backlog.offset(),
         }
     }
 

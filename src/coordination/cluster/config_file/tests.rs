@@ -36,7 +36,16 @@ fn load(text: &str) -> Result<Cluster, ParseError> {
 
 fn facts() -> Facts {
     let now = Millis(1_000_000);
-    Facts { now, wall: now, offset: 0, data_age: None, is_loading: false, is_in_sync: false, has_keys: false }
+    Facts {
+        now,
+        wall: now,
+        offset: 0,
+        data_age: None,
+        is_loading: false,
+        is_in_sync: false,
+        has_keys: false,
+        has_skipped_command: false,
+    }
 }
 
 /// Returns a file as Redis 7.0 and 7.2 write it, with a replica, a host name, open migrations and a `key=value` pair.
@@ -140,7 +149,8 @@ fn slow_start_does_not_use_up_the_wait_for_a_replica() {
     );
     let mut cluster = load(&text).unwrap();
     cluster.loaded(&facts(), &crate::cluster::SlotSet::default());
-    for (elapsed, waits) in [(5_000, true), (6_900, true), (7_100, false)] {
+    let timeout = cluster.settings.node_timeout;
+    for (elapsed, waits) in [(5_000, true), (4_900 + timeout, true), (5_100 + timeout, false)] {
         cluster.tick(&Facts { now: facts().now.plus(elapsed), ..facts() });
         assert_eq!(cluster.may_have_old_data(), waits, "after {elapsed} ms");
     }

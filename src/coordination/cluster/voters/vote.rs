@@ -87,7 +87,7 @@ impl Cluster {
         if let Some(blocker) = blocker {
             self.voters.candidate.blocked_at = Some(facts.now);
             if self.voters.candidate.logged_blocker.replace(blocker) != Some(blocker) {
-                self.log(Level::Warning, format!("Currently unable to failover: {blocker}"));
+                self.log_blocker(facts, blocker);
             }
             return;
         }
@@ -243,6 +243,9 @@ impl Cluster {
                 vote.last = Some((facts.now, message.sender));
             }
         }
+        if self.refuse_incomplete_candidate(facts, candidate, message) {
+            return;
+        }
         if let Some(reason) = self.config_vote_refusal(facts, candidate, message) {
             let text = format!("Failover auth denied to {}: {reason}", self.nodes[candidate].display_name());
             return self.log(Level::Debug, text);
@@ -320,17 +323,18 @@ impl Cluster {
             }
         }
         if !message.is_forced && self.is_behind_paused_master(facts, candidate, message.offset) {
-            return Some("the candidate lacks writes of its master, which has only paused for a manual failover");
+            return Some("the candidate lacks writes of its master, which has only paused");
         }
         let id = self.nodes[candidate].id;
         self.epoch_refusal(message.current_epoch).or_else(|| self.must_wait(facts, id, slots, message.is_forced))
     }
 
-    /// A paused master holds no write lease, so no grant protects it from a replica that considers it failed.
+    /// A master that has paused for a manual failover or a restart check holds no write lease, so no grant protects it
+    /// from a replica that considers it failed.
     fn is_behind_paused_master(&self, facts: &Facts, candidate: Peer, offset: u64) -> bool {
         let Some(master) = self.nodes[candidate].master else { return false };
         let has_paused = self.nodes[master].paused_at.is_some_and(|at| facts.now.since(at) <= self.grant_expiry_ms());
-        has_paused && offset < if master == MYSELF { facts.offset } else { self.nodes[master].offset }
+        has_paused && offset < if master == MYSELF { self.advertised_offset(facts) } else { self.nodes[master].offset }
     }
 
     pub(super) fn epoch_refusal(&self, epoch: u64) -> Option<&'static str> {
@@ -407,6 +411,13 @@ impl Cluster {
         let relies_on_lease = self.voters.candidate.relies_on_lease;
         let has_lost_lease = relies_on_lease && !self.may_write(facts.now);
         if has_lost_lease || !self.has_consent(ballot, |peer| peer == MYSELF) {
+            return;
+        }
+        // This replica may have learned only after its request that it lacks data.
+        if !self.voters.candidate.is_manual
+            && !self.manual_failover.can_start_election()
+            && self.missing_data(facts).is_some()
+        {
             return;
         }
         if !self.has_voter_config() && !self.excludes_rivals(|peer| ballot.consents.contains(&peer)) {

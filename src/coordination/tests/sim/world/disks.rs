@@ -117,7 +117,12 @@ pub struct Shard {
 impl Shard {
     /// Forms a cluster, and models the data of its first shard.
     pub fn formed(masters: usize, replicas: usize, has_aof: bool, seed: u64) -> Shard {
-        let mut world = World::formed(masters, replicas, seed);
+        Shard::of(World::formed(masters, replicas, seed), masters, has_aof)
+    }
+
+    /// Models the data of the first shard of a cluster that has just been formed.
+    pub fn of(mut world: World, masters: usize, has_aof: bool) -> Shard {
+        let replicas = world.nodes.len() / masters - 1;
         let member = |number: usize| Member {
             writes: Vec::new(),
             disk: Disk { aof: has_aof.then(Aof::default), ..Disk::default() },
@@ -209,6 +214,8 @@ impl Shard {
 
     /// Shuts a node down cleanly.
     pub fn stop(&mut self, number: usize) {
+        let offset = self.members[number].write_offset;
+        self.world.input(number, |core, facts| core.announce_final_offset(facts, offset, None));
         self.world.stop(number);
         if !self.has_aof {
             return self.save(number);
