@@ -221,6 +221,13 @@ impl Sentinel {
         };
         let guarantee = self.find_master(name).and_then(|key| self.guarantee_report(key));
         text += &match self.lease_status(master).strip_prefix("off: ") {
+            None if master.awaits_lease() => format!(
+                "\n\
+                 The master has no lease, because too few sentinels grant it. It rejects writes while a replica is \
+                 unreachable. Start the missing sentinels. If you cannot, check that no replica has become a master, \
+                 and run 'FAILOVER LEASE OFF' on the master.{}",
+                guarantee.map(|it| format!("\n{it}")).unwrap_or_default()
+            ),
             _ if guarantee.is_some() => format!("\n{}", guarantee.unwrap_or_default()),
             _ if !master.is_lease_noteworthy() => String::new(),
             Some(why) => format!(

@@ -6,7 +6,7 @@
 //! ([`Lease::candidates`]).
 //!
 //! The lease is disabled automatically when a sentinel that grants no leases is present, or when most sentinels have
-//! left. Under `lease auto` it also ends when the sentinels seem to be gone.
+//! left. Under `lease auto` it also ends when the sentinels seem to be gone, or when one leaves whose grant it needs.
 //!
 //! Invariants: a grant runs from a timestamp that this server issued, so no two clocks are compared. A sentinel with
 //! `lease yes` grants to one server at a time, so two servers never hold a majority at the same time.
@@ -30,8 +30,8 @@ const PROMOTION_MS: i64 = 30_000;
 /// How long a master waits for its first write lease after a restart or a promotion, before it accepts writes without
 /// one.
 const FIRST_LEASE_MS: i64 = 60_000;
-/// How long a restarted master waits for a sentinel that grants write leases to connect. Applies under `lease auto`,
-/// and if the lease file may belong to another server. Sentinels reconnect every second.
+/// How long a restarted master waits for its sentinels to connect. Applies under `lease auto`, and if the lease file
+/// may belong to another server. Sentinels reconnect every second.
 const UNCONFIRMED_MS: i64 = 1_500;
 /// For this long after a restart, writes wait instead of failing, because the sentinels reconnect one by one.
 const RECONNECT_MS: i64 = 3_000;
@@ -95,6 +95,8 @@ struct Term {
     /// True if the server restarted as a master and has not held a write lease since.
     is_restarted: bool,
     is_unconfirmed: bool,
+    /// After a restart under `lease auto`: from this time on, the master waits only if a sentinel withholds its grant.
+    short_wait_until: Option<Millis>,
 }
 
 #[derive(Clone, Debug)]
@@ -131,7 +133,7 @@ impl Lease {
     /// Restores the lease state of a restarted master from the output of [`Lease::to_file`]. The master may have been
     /// replaced while it was down, so it first waits for a write lease. If `is_confirmed` is false, the file may belong
     /// to another server. The file then applies only if a sentinel that grants leases connects within `UNCONFIRMED_MS`.
-    /// The same holds for a file of `lease auto`, because the sentinels may have been retired in the meantime.
+    /// With a file of `lease auto`, that sentinel must also withhold its grant, because the others may never return.
     pub fn resume(now: Millis, text: &str, is_confirmed: bool) -> Lease {
         let is_auto = Lease::is_auto_file(text);
         let is_confirmed = is_confirmed && !is_auto;
@@ -142,6 +144,7 @@ impl Lease {
             wait_until: Some(now.plus(if is_confirmed { FIRST_LEASE_MS } else { UNCONFIRMED_MS })),
             is_restarted: true,
             is_unconfirmed: !is_confirmed,
+            short_wait_until: is_auto.then_some(now.plus(UNCONFIRMED_MS)),
             ..Term::default()
         };
         Lease { off: None, term, is_auto, ..Lease::default() }
@@ -213,12 +216,17 @@ impl Lease {
     /// Lets the master accept writes without a lease if its wait for the first lease has timed out. Returns true if
     /// this call ended the wait.
     pub fn stop_waiting_if_due(&mut self, now: Millis) -> bool {
-        let is_due = self.term.wait_until.is_some_and(|until| now >= until);
-        if is_due {
-            let reason = if self.term.is_unconfirmed { OffReason::NotOffered } else { OffReason::TimedOut };
-            self.start_term(now, reason);
-        }
-        is_due
+        let Some(until) = self.term.wait_until else { return false };
+        // A sentinel that knows of a newer master sends renewals without a timestamp, which grant nothing.
+        let is_undisputed = self.is_auto && self.grantors.values().all(|grantor| grantor.last.stamp > 0);
+        let reason = match now >= until {
+            true if self.term.is_unconfirmed => OffReason::NotOffered,
+            true => OffReason::TimedOut,
+            false if is_undisputed && self.term.short_wait_until.is_some_and(|it| now >= it) => OffReason::NoMajority,
+            false => return false,
+        };
+        self.start_term(now, reason);
+        true
     }
 
     /// Ends a lease of `lease auto` if all failover candidates have followed this master since `covered_since`, long
@@ -331,9 +339,14 @@ impl Lease {
             return;
         }
         self.term.departed += 1;
+        // While the lease is held, the sentinels that do not grant it are too few to elect a leader. One that stops
+        // does not join them, so the master is safe without a lease, even if it never saw the others leave.
+        let granting = self.grantors.values().filter(|grantor| grantor.granted_until > Some(now)).count();
+        let was_needed = self.is_auto && self.is_held(now) && granting < self.grants_needed();
+        let most_have_left = self.term.departed + self.grants_needed() > self.term.group_size.max(2);
         if self.grantors.is_empty() && (self.term.has_held || !self.is_on()) {
             self.start_term(now, OffReason::NotOffered);
-        } else if self.is_on() && self.term.departed + self.grants_needed() > self.term.group_size.max(2) {
+        } else if was_needed || self.is_on() && most_have_left {
             self.turn_off(OffReason::NoMajority);
         }
     }

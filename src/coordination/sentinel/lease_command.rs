@@ -38,7 +38,7 @@ pub struct Renewal {
     /// The server's own timestamp, echoed from its last reply. The granted write lease starts at this time. With 0, the
     /// command grants no lease.
     pub(crate) stamp: i64,
-    /// The number of sentinels that the sender knows, alive or not.
+    /// The number of sentinels that the sender knows, alive or not. `lease auto` omits those that have long been down.
     pub(crate) sentinels: usize,
     /// The ids of running sentinels that do not support write leases.
     pub(crate) non_granting: Vec<String>,
@@ -106,7 +106,7 @@ pub enum OffReason {
     NoMajority,
     /// The sentinel with this id does not send FAILOVER LEASE, so it grants no write leases.
     Unsupported(String),
-    /// The sentinel with this id is configured with `lease no`.
+    /// The sentinel with this id offers no lease, for example because of `lease no` or durable writes.
     Disabled(String),
     /// An administrator ran FAILOVER LEASE OFF.
     Command,
@@ -126,7 +126,7 @@ impl std::fmt::Display for OffReason {
             OffReason::SingleSentinel => write!(f, "there is a single sentinel"),
             OffReason::NoMajority => write!(f, "no majority of the sentinels has granted one yet"),
             OffReason::Unsupported(id) => write!(f, "sentinel {id} does not grant leases"),
-            OffReason::Disabled(id) => write!(f, "leases are disabled on sentinel {id}"),
+            OffReason::Disabled(id) => write!(f, "sentinel {id} offers no lease"),
             OffReason::Command => write!(f, "an administrator ran FAILOVER LEASE OFF"),
             OffReason::TimedOut => write!(f, "no majority of the sentinels has granted one within a minute"),
             OffReason::Abandoned => write!(f, "most sentinels are gone, and all replicas still follow this master"),

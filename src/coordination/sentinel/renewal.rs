@@ -41,6 +41,9 @@ const RECONFIRM_MS: i64 = 500;
 /// With a shorter `down-after-milliseconds`, `lease auto` grants nothing, because the lease of a healthy master could
 /// expire between two renewals.
 const MIN_AUTO_DOWN_AFTER_MS: i64 = 1_000;
+/// With `lease auto`, a replica or sentinel counts as retired once it has been down for this many times
+/// `down-after-milliseconds`. A replica that is disconnected for so long is too stale to be promoted.
+const RETIRED_PERIODS: i64 = 10;
 
 const NO_REPLY: &str = "the master has not replied yet";
 
@@ -72,6 +75,8 @@ pub struct Grants {
     is_valid: bool,
     /// True if the master reports that it holds the write lease, regardless of which sentinels granted it.
     is_held: bool,
+    /// When a master last reported that it holds the write lease.
+    held_at: Option<Millis>,
     sent_at: Option<Millis>,
     awaits_reply: bool,
     reported: Reported,
@@ -95,6 +100,7 @@ impl Grants {
             timestamp: None,
             is_valid: false,
             is_held: false,
+            held_at: None,
             sent_at: None,
             awaits_reply: false,
             reported: Reported::Nothing,
@@ -157,6 +163,19 @@ impl Master {
     pub(super) fn is_lease_noteworthy(&self) -> bool {
         let is_missing = !self.peers.is_empty() && matches!(self.grants.reported, Reported::Off(_));
         self.config.lease == LeaseMode::Yes || self.offers_lease_to(&self.server) && is_missing
+    }
+
+    /// Returns true if the master reports that it needs a lease and does not hold one.
+    pub(super) fn awaits_lease(&self) -> bool {
+        self.grants.reported == Reported::On && !self.grants.is_held
+    }
+
+    /// Returns true if the master's lease should not depend on a replica or sentinel that has been down since `since`.
+    /// Only the time until the master last held its lease counts, so a minority in a partition retires no member.
+    fn is_retired(&self, since: Option<Millis>) -> bool {
+        let limit = self.config.down_after.saturating_mul(RETIRED_PERIODS);
+        let is_long = |(since, held_at): (Millis, Millis)| held_at.since(since) >= limit;
+        self.config.lease == LeaseMode::Auto && since.zip(self.grants.held_at).is_some_and(is_long)
     }
 
     /// Returns true if the server may be sent FAILOVER LEASE. Until the first INFO of a connection, it may have been
@@ -313,12 +332,16 @@ impl Sentinel {
         let has_open_vote = master.vote.epoch > master.config_epoch && !self.fails_at(FailPoint::GrantsAfterVote);
         let is_withheld = has_open_vote && grants.withheld.is_some_and(|(from, until)| from == to && facts.now < until);
         let is_contested = is_replaced || is_withheld;
+        // A master that was only busy counts as down until the next PING, although it already answers lease commands.
+        let ping_since = self.instance_links.get(&master.server.instance_link).and_then(|link| link.ping_since);
+        let was_busy = ping_since.is_some_and(|since| facts.now.since(since) > master.config.down_after);
         let allows_it = match master.config.lease {
-            LeaseMode::Yes => !is_contested && self.is_grant_exclusive(facts, master, to),
+            LeaseMode::Yes => !is_contested && !is_down && self.is_grant_exclusive(facts, master, to),
+            _ if is_down && !was_busy => false,
             // An election without an eligible replica replaces no master.
-            _ => !is_contested || self.select_replica(facts, master).is_none(),
+            _ => !is_contested && !is_down || self.select_replica(facts, master).is_none(),
         };
-        allows_it && !is_down && Sentinel::offers_lease(master)
+        allows_it && Sentinel::offers_lease(master)
     }
 
     /// Returns true if no other server holds this sentinel's grant, and a restart would not make it forget this one.
@@ -391,8 +414,12 @@ impl Sentinel {
         // Replicas that are down are failover candidates too, because they can return and be promoted. A replica with
         // port 0 is no candidate: it is a backup client that used SYNC.
         let is_candidate = |replica: &&Replica| replica.server.info.priority != 0 && replica.server.address.port != 0;
-        let is_omitted =
-            |replica: &Replica| self.fails_at(FailPoint::OmitsDownCandidates) && replica.server.down_since.is_some();
+        let is_omitted = |replica: &Replica| {
+            let since = replica.server.down_since;
+            master.is_retired(since) || self.fails_at(FailPoint::OmitsDownCandidates) && since.is_some()
+        };
+        // A peer whose hellos still arrive is running, even if this sentinel cannot connect to it.
+        let is_counted = |peer: &&Peer| !master.is_retired(peer.down_since.map(|it| it.max(peer.hello_received_at)));
         let candidates = master.replicas.values().filter(is_candidate).filter(|replica| !is_omitted(replica));
         let quorum = if self.fails_at(FailPoint::GroupSizeIgnoresQuorum) { 0 } else { master.config.quorum as usize };
         Renewal {
@@ -401,7 +428,7 @@ impl Sentinel {
             stamp,
             // Report at least `quorum` sentinels, because after losing its configuration file this sentinel may not
             // have discovered the others yet.
-            sentinels: (master.peers.len() + 1).max(quorum),
+            sentinels: (master.peers.values().filter(is_counted).count() + 1).max(quorum),
             non_granting: master.peers.values().filter(is_non_granting).map(|peer| peer.id.clone()).collect(),
             replicas: candidates.map(|replica| self.candidate_name(master, replica)).collect(),
             is_auto: is_offered && master.config.lease == LeaseMode::Auto,
@@ -498,10 +525,17 @@ impl Sentinel {
         if is_unsupported {
             grants.record(facts.now, Reported::Unsupported);
         }
-        let Some((stamp, status)) = status else { return };
+        let Some((stamp, status)) = status else {
+            // The master is busy. Renew often, because its writes wait only briefly for a lease afterwards.
+            grants.is_valid = false;
+            return;
+        };
         grants.timestamp = Some((from, stamp, facts.now));
         grants.is_valid = status.grantors.iter().any(|(id, is_valid)| *id == self.id && *is_valid);
         grants.is_held = status.is_held;
+        if status.is_held {
+            grants.held_at = Some(facts.now);
+        }
         grants.record(facts.now, status.off.map_or(Reported::On, Reported::Off));
         // Granting a write lease needs a timestamp from the master. One has just arrived, so grant the lease now.
         if !is_granted && !grants.is_valid && self.may_grant(facts, &self.masters[&key], from) {
@@ -546,14 +580,16 @@ impl Sentinel {
                 "off: the master does not support leases, or 'auth-user' is not allowed to run FAILOVER".to_string()
             }
             Reported::Off(why) => format!("off: {why}"),
+            Reported::On if master.awaits_lease() => "awaited: too few sentinels grant it".to_string(),
             Reported::On => "on".to_string(),
         }
     }
 
     fn log_lease_state(&mut self, facts: &Facts, key: Key) {
         let Some(master) = self.masters.get_mut(&key).filter(|master| Sentinel::offers_lease(master)) else { return };
+        let is_awaited = master.awaits_lease();
         let grants = &mut master.grants;
-        let is_new = grants.reported != Reported::Nothing && grants.reported != grants.logged;
+        let is_new = grants.reported != Reported::Nothing && grants.reported != grants.logged && !is_awaited;
         if !is_new || facts.now.since(grants.reported_since) < LOG_DELAY_MS {
             return;
         }

@@ -16,7 +16,7 @@
 
 use redstart_base::millis::Millis;
 use redstart_coordination::repl::master::PeerState;
-use redstart_coordination::sentinel::lease_command::LeaseCommand;
+use redstart_coordination::sentinel::lease_command::{LeaseCommand, OffReason};
 use redstart_coordination::sentinel::{Lease, hello_sender};
 use redstart_os::sys::clock::monotonic_ns;
 use redstart_store::call::{Call, ClientRef, CmdError, CmdResult};
@@ -256,7 +256,12 @@ impl Server {
             self.refresh_effect_mask();
             match (is_on, self.replication.lease.core.off_reason()) {
                 (false, Some(why)) if !self.replication.is_replica() => {
-                    log::warn!("This master no longer has a Sentinel lease and accepts writes without one: {why}.");
+                    // A sentinel offers no lease only because of settings that an administrator has chosen.
+                    let is_intended = matches!(why, OffReason::Disabled(_));
+                    log::log!(
+                        if is_intended { log::Level::Info } else { log::Level::Warn },
+                        "This master no longer has a Sentinel lease and accepts writes without one: {why}."
+                    );
                 }
                 (true, _) => {
                     log::info!("This master has a Sentinel lease and accepts writes as long as the lease is valid.")
@@ -270,6 +275,10 @@ impl Server {
     /// Pauses, resumes or rejects writes according to the state of the write lease that sentinels grant to this master.
     /// Called at the start of each event loop iteration and after any change to the lease.
     pub(crate) fn check_sentinel_lease(&mut self) {
+        // During a long script, no other write runs and the sentinels cannot renew. The wait for them starts afterwards.
+        if self.exec.has_flag(SlowPathFlags::BUSY) {
+            return;
+        }
         let now = self.clock.mono_ms();
         let core = &mut self.replication.lease.core;
         // The write lease can still be valid although the sentinels are late in renewing it. Writes then continue, but

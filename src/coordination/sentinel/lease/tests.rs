@@ -133,7 +133,7 @@ fn unconfirmed_lease_file_counts_only_if_a_sentinel_offers_a_lease() {
 }
 
 #[test]
-fn default_lease_file_counts_only_if_a_sentinel_offers_a_lease() {
+fn default_lease_file_counts_only_if_a_sentinel_withholds_its_grant() {
     let file = held_by_default().to_file().unwrap();
     let mut lease = Lease::resume(Millis(5_000), &file, true);
     assert_eq!((lease.candidates(), lease.to_file()), (held_by_default().candidates(), Some(file)));
@@ -141,6 +141,34 @@ fn default_lease_file_counts_only_if_a_sentinel_offers_a_lease() {
     renew(&mut lease, 6_000, Renewal { is_auto: true, ..renewal("s1", 0, 3) });
     assert!(!lease.stop_waiting_if_due(Millis(6_500)) && lease.is_on());
     assert!(lease.awaits_reconnection(Millis(7_999)) && !lease.awaits_reconnection(Millis(8_000)));
+}
+
+#[test]
+fn restarted_default_master_waits_only_while_a_sentinel_withholds_its_grant() {
+    let auto = |id, stamp| Renewal { is_auto: true, ..renewal(id, stamp, 3) };
+    let mut lease = Lease::resume(Millis(5_000), &held_by_default().to_file().unwrap(), true);
+    renew(&mut lease, 5_100, auto("s1", 5_050));
+    assert!(!lease.stop_waiting_if_due(Millis(6_499)) && lease.clone().stop_waiting_if_due(Millis(6_500)));
+    renew(&mut lease, 5_200, auto("s2", 0));
+    assert!(!lease.stop_waiting_if_due(Millis(65_000)) && lease.stop_waiting_if_due(Millis(65_100)));
+    let mut strict = Lease::resume(Millis(5_000), &held_by_three().to_file().unwrap(), true);
+    renew(&mut strict, 5_100, auto("s1", 5_050));
+    assert!(!strict.stop_waiting_if_due(Millis(6_500)), "an absent sentinel has `lease yes`");
+}
+
+#[test]
+fn default_lease_ends_when_a_sentinel_leaves_whose_grant_it_needs() {
+    for (is_auto, left_at, stays_on) in [(true, 1_100, false), (true, 2_000, true), (false, 1_100, true)] {
+        let mut lease = Lease::default();
+        for id in ["s1", "s2"] {
+            renew(&mut lease, 1_000, Renewal { is_auto, ..renewal(id, 1_000, 3) });
+        }
+        leave(&mut lease, left_at, "s2");
+        assert_eq!(lease.is_on(), stays_on, "auto: {is_auto}, left at {left_at}");
+    }
+    let mut lease = held_by_default();
+    leave(&mut lease, 1_100, "s3");
+    assert!(lease.is_held(Millis(1_100)));
 }
 
 #[test]

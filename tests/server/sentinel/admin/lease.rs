@@ -9,6 +9,10 @@ use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Server, TempDir, binary, free_port, status, wait_until};
 use crate::sentinel::basics::{field, info_has_line};
 
+/// Runs for six to seven seconds. Its write keeps the sentinels from killing it.
+const LONG_SCRIPT: &str = "redis.call('SET', 'key', 1) local stop = redis.call('TIME')[1] + 7 \
+                           while tonumber(redis.call('TIME')[1]) < stop do end return redis.status_reply('OK')";
+
 fn lease_file(port: u16) -> String {
     format!("sentinel-lease-{port}")
 }
@@ -54,6 +58,41 @@ fn default_lease_gives_way_to_durable_writes() {
         assert_eq!(server.client().call(&["CONFIG", "SET", "min-replicas-to-ack", "1"]), status("OK"));
     }
     wait_for_info(group.first, "sentinel_lease:off");
+    let info = group.servers[0].client().call(&["INFO", "replication"]).text();
+    assert!(info.contains("offers no lease"), "{info}");
+}
+
+#[test]
+fn sentinel_reports_a_master_that_lacks_its_lease() {
+    let mut group = Group::start(false, 3_000);
+    group.sentinels.truncate(1);
+    wait_for_diagnosis(&group.sentinels[0], "run 'FAILOVER LEASE OFF' on the master");
+    let lease = field(&group.sentinels[0].client().call(&["SENTINEL", "MASTER", "main"]), "lease");
+    assert_eq!(lease, "awaited: too few sentinels grant it");
+}
+
+#[test]
+#[ignore = "slow"]
+fn default_master_without_replicas_accepts_writes_right_after_a_long_script() {
+    let mut group = Group::servers(1, "").monitored(false, [3_000; 3]);
+    group.servers.truncate(1);
+    let mut client = group.servers[0].client();
+    assert_eq!(client.call(&["CONFIG", "SET", "busy-reply-threshold", "100"]), status("OK"));
+    assert_eq!(client.call(&["EVAL", LONG_SCRIPT, "0"]), status("OK"));
+    assert_eq!(client.call(&["SET", "key", "2"]), status("OK"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn script_that_outlasts_the_lease_is_not_acknowledged() {
+    let mut group = Group::servers(1, "").monitored(true, [3_000; 3]);
+    group.servers.truncate(1);
+    let (mut writer, mut observer) = (group.servers[0].client(), group.servers[0].client());
+    assert_eq!(writer.call(&["CONFIG", "SET", "busy-reply-threshold", "100"]), status("OK"));
+    let script = std::thread::spawn(move || writer.try_call(&[&["EVAL", LONG_SCRIPT, "0"]]));
+    wait_until("the script", || observer.call(&["PING"]) != status("PONG"));
+    group.sentinels.clear();
+    assert_eq!(script.join().unwrap(), None);
 }
 
 #[test]

@@ -23,13 +23,24 @@ fn set_on_all(world: &mut World, option: &str, value: &str) {
     (0..world.sentinels.len()).for_each(|sentinel| set(world, sentinel, option, value));
 }
 
-/// Writes to the first master for `ms`. The simulated clients would first ask a sentinel for its address.
-fn write_directly(world: &mut World, ms: i64) {
+/// Writes to a master for `ms`. The simulated clients would first ask a sentinel for its address.
+fn write_directly(world: &mut World, server: usize, ms: i64) {
     for _ in 0..ms / 50 {
-        world.write_to(0);
+        world.write_to(server);
         world.run(50);
     }
 }
+
+/// Shuts down the sentinel and the server with this number cleanly, as if they shared a machine.
+fn stop_machine(world: &mut World, number: usize) {
+    world.apply(number, |core, _| core.stop());
+    world.run(10);
+    world.kill(3 + number);
+    world.kill(number);
+}
+
+/// Longer than the time after which a replica or sentinel that is down counts as retired.
+const RETIREMENT: i64 = DOWN_AFTER * 14;
 
 #[test]
 fn default_lease_stops_a_partitioned_master() {
@@ -71,7 +82,7 @@ fn default_lease_stops_a_master_only_without_most_sentinels_and_a_replica() {
     let since = world.now;
     for machines in [&[1, 2, 3][..], &[3, 4, 5]] {
         machines.iter().for_each(|machine| world.kill(*machine));
-        write_directly(&mut world, 5_000);
+        write_directly(&mut world, 0, 5_000);
         machines.iter().for_each(|machine| world.start(*machine));
         world.run(3_000);
     }
@@ -116,7 +127,7 @@ fn default_lease_does_not_outlast_a_restart_without_sentinels() {
     (0..6).for_each(|machine| world.kill(machine));
     world.start(0);
     let since = world.now;
-    write_directly(&mut world, 5_000);
+    write_directly(&mut world, 0, 5_000);
     assert!(longest_outage(&world, since) < 1_700 && !world.servers[0].lease.is_on());
 }
 
@@ -154,5 +165,74 @@ fn default_lease_is_off_with_one_sentinel_or_a_short_timeout() {
     for mut world in [short, World::formed(3, 1, 0)] {
         world.run(2_000);
         assert!(!world.servers[0].lease.is_on() && recent_writes(&world) > 3);
+    }
+}
+
+#[test]
+fn default_lease_survives_clean_stops_around_a_failover_or_a_restart() {
+    for seed in seeds(6) {
+        let mut world = group(3, seed);
+        if seed % 2 == 0 {
+            stop_machine(&mut world, 0);
+        } else {
+            stop_machine(&mut world, 2);
+            world.kill(0);
+            world.start(0);
+        }
+        world.run(10_000);
+        let master = world.advertised_master(1).unwrap();
+        assert!(holds_lease(&world, master));
+        stop_machine(&mut world, if master == 1 { 2 } else { 1 });
+        let since = world.now;
+        write_directly(&mut world, master, 5_000);
+        assert!(longest_outage(&world, since) < 300);
+    }
+}
+
+#[test]
+fn default_lease_does_not_outlast_a_restart_with_one_sentinel() {
+    for seed in seeds(3) {
+        let mut world = group(3, seed);
+        (0..6).for_each(|machine| world.kill(machine));
+        world.run(100);
+        [0, 3].into_iter().for_each(|machine| world.start(machine));
+        let since = world.now;
+        write_directly(&mut world, 0, 5_000);
+        assert!(longest_outage(&world, since) < 1_700);
+    }
+}
+
+#[test]
+fn default_lease_does_not_depend_on_a_retired_replica() {
+    let mut world = group(3, 0);
+    world.kill(2);
+    world.run(RETIREMENT);
+    (3..6).for_each(|sentinel| world.kill(sentinel));
+    let since = world.now;
+    write_directly(&mut world, 0, 5_000);
+    assert!(longest_outage(&world, since) < 300 && world.servers[0].lease.is_on());
+}
+
+#[test]
+fn default_lease_does_not_depend_on_retired_sentinels() {
+    let mut world = group(5, 0);
+    set_on_all(&mut world, "quorum", "2");
+    [6, 7].into_iter().for_each(|sentinel| world.kill(sentinel));
+    // The master adopts a smaller number of sentinels after ten seconds.
+    world.run(RETIREMENT + 10_000);
+    [2, 5].into_iter().for_each(|machine| world.kill(machine));
+    world.run(5_000);
+    assert!(holds_lease(&world, 0));
+}
+
+#[test]
+fn minority_in_a_long_partition_retires_no_member() {
+    for seed in seeds(3) {
+        let mut world = group(5, seed);
+        set_on_all(&mut world, "quorum", "2");
+        world.split(&[0, 3, 4]);
+        world.run(RETIREMENT + 15_000);
+        let lease = &world.servers[0].lease;
+        assert!(lease.is_on() && !holds_lease(&world, 0) && lease.candidates().unwrap().len() == 2);
     }
 }
