@@ -340,7 +340,7 @@ impl Lease {
         }
         self.term.departed += 1;
         // While the lease is held, the sentinels that do not grant it are too few to elect a leader. One that stops
-        // does not join them, so the master is safe without a lease, even if it never saw the others leave.
+        // does not join them, so the master has not been replaced, even if it never saw the others leave.
         let granting = self.grantors.values().filter(|grantor| grantor.granted_until > Some(now)).count();
         let was_needed = self.is_auto && self.is_held(now) && granting < self.grants_needed();
         let most_have_left = self.term.departed + self.grants_needed() > self.term.group_size.max(2);

@@ -42,7 +42,7 @@ const RECONFIRM_MS: i64 = 500;
 /// expire between two renewals.
 const MIN_AUTO_DOWN_AFTER_MS: i64 = 1_000;
 /// With `lease auto`, a replica or sentinel counts as retired once it has been down for this many times
-/// `down-after-milliseconds`. A replica that is disconnected for so long is too stale to be promoted.
+/// `down-after-milliseconds`. Such a replica is too stale to be promoted, unless it restarts.
 const RETIRED_PERIODS: i64 = 10;
 
 const NO_REPLY: &str = "the master has not replied yet";
@@ -421,6 +421,8 @@ impl Sentinel {
         // A peer whose hellos still arrive is running, even if this sentinel cannot connect to it.
         let is_counted = |peer: &&Peer| !master.is_retired(peer.down_since.map(|it| it.max(peer.hello_received_at)));
         let candidates = master.replicas.values().filter(is_candidate).filter(|replica| !is_omitted(replica));
+        // With two counted sentinels, the master's own one could keep the lease while the other two elect a leader.
+        let counted = (master.peers.values().filter(is_counted).count() + 1).max((master.peers.len() + 1).min(3));
         let quorum = if self.fails_at(FailPoint::GroupSizeIgnoresQuorum) { 0 } else { master.config.quorum as usize };
         Renewal {
             sentinel: self.id.clone(),
@@ -428,7 +430,7 @@ impl Sentinel {
             stamp,
             // Report at least `quorum` sentinels, because after losing its configuration file this sentinel may not
             // have discovered the others yet.
-            sentinels: (master.peers.values().filter(is_counted).count() + 1).max(quorum),
+            sentinels: counted.max(quorum),
             non_granting: master.peers.values().filter(is_non_granting).map(|peer| peer.id.clone()).collect(),
             replicas: candidates.map(|replica| self.candidate_name(master, replica)).collect(),
             is_auto: is_offered && master.config.lease == LeaseMode::Auto,

@@ -226,6 +226,16 @@ fn default_lease_does_not_depend_on_retired_sentinels() {
 }
 
 #[test]
+fn default_lease_stops_a_partitioned_master_although_one_of_three_sentinels_was_long_down() {
+    let mut world = group(3, 0);
+    world.kill(5);
+    world.run(RETIREMENT + 10_000);
+    world.split(&[0, 3]);
+    world.run(DOWN_AFTER * 2);
+    assert!(world.servers[0].lease.is_on() && !holds_lease(&world, 0));
+}
+
+#[test]
 fn minority_in_a_long_partition_retires_no_member() {
     for seed in seeds(3) {
         let mut world = group(5, seed);
