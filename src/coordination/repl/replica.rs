@@ -19,7 +19,6 @@
 
 mod handshake;
 pub mod link_failure;
-mod repair;
 pub mod transfer;
 
 use std::collections::VecDeque;
@@ -34,8 +33,6 @@ use super::{LogLine, command};
 pub(super) use handshake::ANNOUNCED_VALKEY_VERSION;
 use handshake::Step;
 use link_failure::{Cause, LinkFailure, Phase};
-pub use repair::Remedy;
-use repair::Repair;
 use transfer::{Kind, Piece, Transfer};
 
 /// The delay before reconnecting to the master after a failure for which an immediate retry would not help.
@@ -286,7 +283,6 @@ pub struct MasterLink {
     /// The replication offset just before the first command from the master that this replica could not execute. Only a
     /// full sync clears it.
     pub skipped_at: Option<u64>,
-    repair: Repair,
     /// While this is set, ACKs carry the offset 0. They then show only that this replica is alive.
     pub withholds_offset: bool,
     /// What the next or current handshake tells the master, if `min-replicas-to-ack` is set.
@@ -351,7 +347,6 @@ impl MasterLink {
             takeover: None,
             on_disk: None,
             skipped_at: None,
-            repair: Repair::default(),
             withholds_offset: false,
             group_hello: None,
             claim: None,
@@ -466,7 +461,7 @@ impl MasterLink {
         if error != ConnectError::Immediate {
             self.warning(format!("Error condition on socket for SYNC: {text}"));
         }
-        self.disconnect(now, false);
+        self.state = State::Stopped;
         self.fail(now, cause, Retry::Delayed);
     }
 
@@ -592,7 +587,7 @@ impl MasterLink {
             Err(error) => return self.load_failed(now, error),
         };
         self.discard_resume();
-        (self.data_errors, self.skipped_at, self.repair.is_futile) = (0, None, false);
+        (self.data_errors, self.skipped_at) = (0, None);
         self.go_online(now, id, offset, db);
         self.actions.push_back(Action::Online(StreamStart::Loaded { id, offset, db }));
         self.notice("MASTER <-> REPLICA sync: Finished with success");
@@ -612,7 +607,6 @@ impl MasterLink {
         if !error.old_data_kept {
             self.discard_resume();
         }
-        self.repair.is_futile |= error.why == LoadFailure::Corrupt;
         self.warning(error.text.clone());
         let cause = match error.why {
             LoadFailure::ConnectionLost => Cause::ConnectionLost { phase: Phase::Transfer, how: error.text },
@@ -734,7 +728,6 @@ impl MasterLink {
         if close && connected {
             self.actions.push_back(Action::Close);
         }
-        self.repair.is_requested = false;
         match std::mem::replace(&mut self.state, State::Stopped) {
             State::Transfer { .. } | State::Loading { .. } => self.actions.push_back(Action::AbortTransfer),
             State::Online(online) => {

@@ -314,10 +314,6 @@ impl Server {
         let Some(replica) = &mut self.replication.replica_state else { return };
         self.replication.lease.file.retry();
         replica.link.tick(now);
-        // A full sync would delete the keys that clients have written to a writable replica.
-        if self.config.is_read_only_as_replica() {
-            replica.link.repair_if_due(now);
-        }
         if let (Some(receiving), Some(progress)) = (&mut replica.receiving, replica.link.progress(now)) {
             receiving.log_progress(progress.total.max(0) as u64, self.clock.mono_us() / 1000);
         }

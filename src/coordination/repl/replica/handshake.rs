@@ -243,7 +243,7 @@ impl MasterLink {
     }
 
     fn send_psync(&mut self) {
-        let (id, byte) = match self.resume.filter(|_| !self.repair.is_requested) {
+        let (id, byte) = match self.resume {
             Some(Resume { id, offset, .. }) => {
                 let byte = crate::repl::ids::byte_number(offset);
                 self.notice(format!("Trying a partial resynchronization (request {id}:{byte})."));
@@ -344,7 +344,7 @@ impl MasterLink {
     fn on_continue(&mut self, now: Millis, rest: &[u8]) {
         let word = rest.split(|b| *b == b' ').nth(1).filter(|word| !word.is_empty());
         let new = word.map(parse_id);
-        let (Some(resume), false) = (self.resume.filter(|_| !self.repair.is_requested), new == Some(None)) else {
+        let (Some(resume), false) = (self.resume, new == Some(None)) else {
             self.warning(
                 "The master replied +CONTINUE with an invalid ID, or this replica had not requested a partial resync",
             );

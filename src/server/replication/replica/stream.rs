@@ -13,8 +13,8 @@ use redstart_base::num;
 use redstart_base::quote::repr;
 use redstart_base::resp::request::{self, End};
 use redstart_base::resp::{Batch, Limits, Proto, ReplyBuf};
+use redstart_coordination::repl::replica::CloseReason;
 use redstart_coordination::repl::replica::link_failure::quote;
-use redstart_coordination::repl::replica::{CloseReason, Remedy};
 use redstart_os::sys::log::user_data;
 use redstart_store::call::{Args, ClientIndex, ClientRef, CmdError, Effects};
 use redstart_store::command::spec::WRITE;
@@ -48,6 +48,23 @@ impl Replication {
     pub(super) fn forget_unapplied(&mut self) {
         if let Some(replica) = &mut self.replica_state {
             replica.unapplied = Vec::new();
+        }
+    }
+
+    /// Records that a command from the master was skipped. ACKs no longer advance past this offset, because the dataset
+    /// now differs from the master's.
+    fn record_skipped_command(&mut self, name: &str) {
+        let Some(link) = self.replica_state.as_mut().map(|replica| &mut replica.link) else { return };
+        if link.skipped_at.is_none() {
+            link.skipped_at = link.offset();
+            self.ids.mark_diverged(self.ids.id);
+            let (host, port) = (&link.address().host, link.address().port);
+            log::warn!(
+                "This replica skipped a command from its master ('{name}'), so its data is incomplete. WAIT \
+                 no longer counts it, and an automatic failover does not promote it. To force a full sync while the \
+                 master is running, restart this replica. Outside a cluster, you can instead send it \
+                 'REPLICAOF NO ONE' and then 'REPLICAOF {host} {port}'."
+            );
         }
     }
 
@@ -278,14 +295,13 @@ impl Server {
             Ok(known) => known,
             Err(unknown) => {
                 let error = dispatch::unknown_command(&self.registry, unknown, args);
-                let remedy = self.remedy_for_unknown_command(client_index, args);
-                return self.reject_master_command(client_index, "<unknown>", &error, remedy);
+                return self.reject_master_command(client_index, "<unknown>", &error);
             }
         };
         let spec = &self.registry.entry(command_id).spec;
         let name = spec.name;
         if !spec.arity_fits(args.len()) {
-            return self.reject_master_command(client_index, name, &CmdError::Arity(name.into()), Remedy::FullSync);
+            return self.reject_master_command(client_index, name, &CmdError::Arity(name.into()));
         }
         if self.targets_missing_database(command_id, args) {
             // Disconnect now, before MULTI can queue the command, or later commands would go to the wrong database.
@@ -332,41 +348,13 @@ impl Server {
         replica.lacks_database
     }
 
-    /// Records that a command from the master was skipped. ACKs no longer advance past this offset, because the dataset
-    /// now differs from the master's.
-    fn record_skipped_command(&mut self, name: &str, remedy: Remedy) {
-        let replication = &mut self.replication;
-        let Some(replica) = &mut replication.replica_state else { return };
-        if replica.link.on_skipped(self.clock.steady(), remedy) {
-            replication.ids.mark_diverged(replication.ids.id);
-            let next = match remedy == Remedy::FullSync && self.config.is_read_only_as_replica() {
-                true => "It will request a full sync once the master has stopped sending such commands.",
-                false => "To force a full sync, stop it, remove its RDB file and start it again.",
-            };
-            log::warn!(
-                "This replica skipped a command from its master ('{name}'), so its data is incomplete. WAIT \
-                 no longer counts it, and an automatic failover does not promote it. {next}"
-            );
-        }
-    }
-
-    /// Estimates whether this server can load what an unknown command has written. It can if `rename-command` has only
-    /// hidden the command, or if the command changes a key that this server has, and so a type that it knows.
-    fn remedy_for_unknown_command(&self, client_index: ClientIndex, args: Args<'_>) -> Remedy {
-        let is_hidden = self.registry.entries().any(|(_, it)| it.subcommands.is_empty() && args.is(0, it.spec.name));
-        let entries = &self.ks.db(self.clients[client_index].db).entries;
-        let is_of_module = args.get(0).contains(&b'.');
-        let has_key = !is_of_module && args.opt(1).is_some_and(|key| entries.get(entries.hash(key), key).is_some());
-        if is_hidden || has_key { Remedy::FullSync } else { Remedy::Unknown }
-    }
-
     /// Handles a command from the master that is unknown or has the wrong arity, and so cannot be executed.
-    fn reject_master_command(&mut self, client_index: ClientIndex, name: &str, error: &CmdError, remedy: Remedy) {
+    fn reject_master_command(&mut self, client_index: ClientIndex, name: &str, error: &CmdError) {
         let flags = &mut self.clients[client_index].flags;
         if flags.contains(Flags::MULTI) {
             flags.insert(Flags::DIRTY_EXEC);
         }
-        self.record_skipped_command(name, remedy);
+        self.replication.record_skipped_command(name);
         let message = error.message();
         self.log_master_command_error(name, &quote(message.strip_prefix(b"ERR ").unwrap_or(&message)));
     }
@@ -383,9 +371,7 @@ impl Server {
             || is_lost_script
             || has_own_errors && !self.replication.is_writable_replica(&self.config)
         {
-            // A snapshot would contain the payload that could not be restored.
-            let remedy = if name.contains("restore") { Remedy::Unknown } else { Remedy::FullSync };
-            self.record_skipped_command(name, remedy);
+            self.replication.record_skipped_command(name);
         }
     }
 
