@@ -38,12 +38,17 @@ fn is_control_command(bytes: &[u8]) -> bool {
     }
 }
 
-/// Returns true for the hello message of a sentinel, and for a SELECT, which may precede it.
+/// Returns true for a Pub/Sub message, such as the hello of a sentinel, and for the commands that may surround it.
 #[inline]
-fn is_hello_or_select(bytes: &[u8]) -> bool {
+fn is_idle_command(bytes: &[u8]) -> bool {
+    // A command is replicated in the case in which its client has sent it.
+    let starts_with = |prefix: &[u8]| bytes.get(..prefix.len()).is_some_and(|it| it.eq_ignore_ascii_case(prefix));
     match bytes.get(5) {
+        Some(b'4') => bytes == b"*1\r\n$4\r\nEXEC\r\n",
+        Some(b'5') => bytes == b"*1\r\n$5\r\nMULTI\r\n",
         Some(b'6') => bytes.starts_with(b"*2\r\n$6\r\nSELECT\r\n"),
-        Some(b'7') => bytes.starts_with(b"*3\r\n$7\r\nPUBLISH\r\n$18\r\n__sentinel__:hello\r\n"),
+        Some(b'7') => starts_with(b"*3\r\n$7\r\nPUBLISH\r\n"),
+        Some(b'8') => starts_with(b"*3\r\n$8\r\nSPUBLISH\r\n"),
         _ => false,
     }
 }
@@ -89,7 +94,7 @@ pub struct Backlog {
     end: u64,
     /// The number of bytes at the end of the stream that belong to commands such as PING, which change no data.
     control_bytes: u64,
-    /// The same, including hello messages and SELECT. PINGs cannot stand in for those in a partial resync.
+    /// The same, including Pub/Sub messages, SELECT, MULTI and EXEC. A partial resync cannot send PINGs for those.
     idle_bytes: u64,
     /// The offsets after the last write of the previous process, whose backlog is lost.
     lost_control_range: Range<u64>,
@@ -182,8 +187,8 @@ impl Backlog {
         self.end - self.control_bytes
     }
 
-    /// Returns [`Backlog::data_offset`] without the hello messages that sentinels have published since the last write.
-    pub fn offset_before_hellos(&self) -> u64 {
+    /// Returns [`Backlog::data_offset`] without the Pub/Sub messages that have been published since the last write.
+    pub fn offset_before_messages(&self) -> u64 {
         self.end - self.idle_bytes
     }
 
@@ -230,7 +235,7 @@ impl Backlog {
         }
         (self.control_bytes, self.idle_bytes) = match bytes.len() as u64 {
             len if is_control_command(bytes) => (self.control_bytes + len, self.idle_bytes + len),
-            len if is_hello_or_select(bytes) => (0, self.idle_bytes + len),
+            len if is_idle_command(bytes) => (0, self.idle_bytes + len),
             _ => (0, 0),
         };
         let mut opened = false;

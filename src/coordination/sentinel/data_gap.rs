@@ -6,8 +6,9 @@
 
 use super::core::Sentinel;
 use super::fail_point::FailPoint;
-use super::instance::{Master, Role, Server};
-use super::recency::{data_origin, has_unknown_offset, lacks_data_of, seems_newer};
+use super::info::Info;
+use super::instance::{InstanceId, Master, Role, Server};
+use super::recency::{data_origin, has_only_its_files, has_unknown_offset, lacks_data_of, seems_newer};
 
 /// The variants are ordered from the smallest likely loss to the largest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,10 +47,33 @@ impl Sentinel {
     /// already returned with less data than the replica has.
     pub(super) fn excluding_gap(&self, master: &Master, replica: &Server) -> Option<DataGap> {
         let (own, info) = (&master.server.info, &replica.info);
+        // An INFO from before the master's failure may predate its first keys.
+        let has_returned = master.restart.is_some()
+            || master.server.final_offset.is_some_and(|(_, at)| master.server.info_at > Some(at));
         let has_master_less = own.is_behind_replica
-            || own.role.is_some() && lacks_data_of(own, info)
+            || has_returned && lacks_data_of(own, info)
             || own.role == Some(Role::Replica) && seems_newer(info, own);
         self.data_gap(master, replica).filter(|gap| *gap == DataGap::Empty || !has_master_less)
+    }
+
+    /// Returns the gap of a replica that only a new sync can close. A connected replica may merely be catching up.
+    pub(super) fn lasting_gap(&self, instance: InstanceId) -> Option<DataGap> {
+        let InstanceId::Replica(key, _) = instance else { return None };
+        let replica = self.server(instance)?;
+        missed_writes(&self.masters[&key], replica).filter(|gap| *gap == DataGap::Skipped || !replica.info.is_link_up)
+    }
+}
+
+impl Server {
+    /// Keeps what the current INFO proves about the server's data, if the next one no longer shows it.
+    pub(super) fn keep_evidence(&mut self, next: &Info, gap: Option<DataGap>) {
+        let has_synced = next.role == Some(Role::Replica) && !has_only_its_files(next);
+        self.earlier_gap = gap.filter(|_| !has_synced);
+        if !next.is_loading {
+            self.info_before_load = None;
+        } else if self.info_at.is_some() && !self.info.is_loading {
+            self.info_before_load = Some(Box::new(self.info.clone()));
+        }
     }
 }
 
@@ -58,8 +82,11 @@ fn running_replicas(master: &Master) -> impl Iterator<Item = &Server> {
 }
 
 fn missed_writes(master: &Master, replica: &Server) -> Option<DataGap> {
-    let is_behind = master.server.final_offset.is_some_and(|(announced, _)| announced.is_ahead_of(&replica.info));
-    if replica.info.has_skipped { Some(DataGap::Skipped) } else { is_behind.then_some(DataGap::Behind) }
+    if replica.info.has_skipped || replica.earlier_gap == Some(DataGap::Skipped) {
+        return Some(DataGap::Skipped);
+    }
+    let (announced, _) = master.server.final_offset.filter(|(announced, _)| announced.offset > 0)?;
+    if has_unknown_offset(&replica.info) { replica.earlier_gap } else { announced.gap_of(&replica.info) }
 }
 
 /// Returns true if a replica has no keys, and the master's deletions do not explain that.
@@ -71,8 +98,8 @@ fn is_empty(master: &Master, replica: &Server) -> bool {
     }
     // A sentinel that has started after the master's failure cannot know that the master was empty too.
     let is_unexplained = own.info_at.is_none() && !info.has_data() && has_unknown_offset(info);
-    // A loading master may have an old snapshot, whose keys this replica has since deleted on its behalf.
-    let may_load_old_keys = own.info.is_loading && info.replid == own.info.replid2 && info.offset > 1;
-    let mut others = running_replicas(master).chain((!may_load_old_keys).then_some(own));
-    is_unexplained || others.any(|other| lacks_data_of(info, &other.info))
+    // A load shows only that the master has a file. Its earlier INFO shows which keys it had, and at which offset.
+    let own = own.info_before_load.as_deref().unwrap_or(&own.info);
+    let mut others = running_replicas(master).map(|other| &other.info).chain([own]);
+    is_unexplained || others.any(|other| lacks_data_of(info, other))
 }

@@ -11,10 +11,10 @@ use std::fmt;
 use redstart_base::ids::RunId;
 
 use super::core::{Facts, Sentinel};
+use super::data_gap::DataGap;
 use super::info::{Info, is_replid_set};
 use super::instance::{InstanceId, Key};
 use super::instance_link::{HELLO_CHANNEL, PendingRequest};
-use super::recency::has_unknown_offset;
 
 const PREFIX: &str = "final-offset";
 
@@ -22,7 +22,7 @@ const PREFIX: &str = "final-offset";
 pub struct FinalOffset {
     /// The master's current and previous replication id.
     pub replids: [RunId; 2],
-    /// The offset after the last write. 0 withdraws an earlier announcement, because no replica is behind it.
+    /// The offset after the last write. 0 withdraws an earlier announcement.
     pub offset: u64,
 }
 
@@ -39,12 +39,15 @@ impl FinalOffset {
         Some(FinalOffset { replids, offset: offset.parse().ok()? })
     }
 
-    /// Returns true if a replica is known to lack the master's last write.
-    pub(super) fn is_ahead_of(&self, replica: &Info) -> bool {
+    /// Returns what a replica that knows its offset lacks.
+    pub(super) fn gap_of(&self, replica: &Info) -> Option<DataGap> {
         let is_shared = |replid: &String| is_replid_set(replid) && self.replids.iter().any(|id| id.as_str() == replid);
-        replica.offset < self.offset
-            && !has_unknown_offset(replica)
-            && (is_shared(&replica.replid) || is_shared(&replica.replid2))
+        if is_shared(&replica.replid) || is_shared(&replica.replid2) {
+            (replica.offset < self.offset).then_some(DataGap::Behind)
+        } else {
+            // Each restart gives the master a new id, so this replica has missed at least its whole last run.
+            is_replid_set(&replica.replid).then_some(DataGap::Unsynced)
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use redstart_base::millis::Millis;
 
 use super::core::Address;
+use super::data_gap::DataGap;
 use super::doctor::Health;
 use super::failover::Failover;
 use super::final_offset::FinalOffset;
@@ -80,6 +81,10 @@ pub struct Server {
     pub(super) followed_since: Millis,
     /// What a master has announced at its shutdown, and when this sentinel learned of it.
     pub(super) final_offset: Option<(FinalOffset, Millis)>,
+    /// While the server is loading, its last INFO from before the load.
+    pub(super) info_before_load: Option<Box<Info>>,
+    /// What a replica was known to lack before a restart or a role change made it forget. Kept until it has synced.
+    pub(super) earlier_gap: Option<DataGap>,
 }
 
 impl Server {
@@ -101,6 +106,8 @@ impl Server {
             role_since: now,
             followed_since: now,
             final_offset: None,
+            info_before_load: None,
+            earlier_gap: None,
         }
     }
 

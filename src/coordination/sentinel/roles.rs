@@ -23,6 +23,7 @@ impl Sentinel {
     pub(super) fn on_info(&mut self, facts: &Facts, instance: InstanceId, text: &[u8], certainty: Certainty) {
         self.confirm_foreign_server(instance);
         let awaits_sync = self.masters.get(&instance.master()).is_some_and(|master| master.restart.is_some());
+        let known_gap = self.lasting_gap(instance);
         let Some(server) = self.server_mut(instance) else { return };
         // Another master may have a provisional address by now, and its replicas would be remembered and later
         // reconfigured. At the first contact, the address has only just been resolved.
@@ -40,6 +41,7 @@ impl Sentinel {
         if matches!(instance, InstanceId::Master(_)) {
             info.replid2 = previous_replid(&server.info, &info, awaits_sync).to_owned();
         }
+        server.keep_evidence(&info, known_gap);
         let replicas = info.replicas.clone();
         let role = info.role;
         let has_restarted_as_master = is_restarted && server.role == Role::Replica && role == Some(Role::Master);

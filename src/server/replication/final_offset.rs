@@ -11,7 +11,10 @@ impl Server {
     pub(crate) fn announce_final_offset(&mut self) -> bool {
         let is_master = !self.replication.is_replica() && self.sentinel.is_none();
         if is_master {
-            self.send_final_offset(self.replication.backlog.offset_before_hellos());
+            let backlog = &self.replication.backlog;
+            // Without a backlog no replica has synced and writes are not counted, but 0 would be a withdrawal.
+            let has_unreplicated_keys = !backlog.is_active() && self.ks.total_keys() > 0;
+            self.send_final_offset(backlog.offset_before_messages().max(u64::from(has_unreplicated_keys)));
         }
         is_master
     }

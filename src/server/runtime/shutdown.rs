@@ -329,7 +329,8 @@ impl Server {
         self.kill_child();
         // The sentinels may replace this master during a long save. Without files, waiting for its return gains nothing.
         let keeps_data = self.config.appendonly || self.saves_snapshot_at_shutdown(options);
-        let has_announced = keeps_data && self.announce_final_offset();
+        // During a load the offset is unknown, and the announcement of the previous shutdown still holds.
+        let has_announced = keeps_data && self.persistence.loading.is_none() && self.announce_final_offset();
         let saved = self.save_for_shutdown(options).inspect_err(|_| {
             if has_announced {
                 self.withdraw_final_offset();

@@ -78,7 +78,7 @@ fn sentinel_promotes_a_replica_behind_a_stopped_master_only_on_command() {
 }
 
 #[test]
-fn sentinel_replaces_a_stopped_master_with_a_replica_that_lacks_only_hellos() {
+fn sentinel_replaces_a_stopped_master_with_a_replica_that_lacks_only_messages() {
     let (mut master, replica, sentinel) = group(&[]);
     let other = Server::with_config(&format!("replicaof 127.0.0.1 {}\nreplica-priority 0\n", master.port));
     let mut client = master.client();
@@ -89,6 +89,7 @@ fn sentinel_replaces_a_stopped_master_with_a_replica_that_lacks_only_hellos() {
     let offset = |server: &Server| server.client().info("master_repl_offset").parse::<u64>().unwrap();
     wait_until("the second replica to reconnect", || client.info("connected_slaves") == "1");
     assert_eq!(master.client().call(&["PUBLISH", "__sentinel__:hello", "hello"]), Reply::Int(1));
+    assert_eq!(master.client().call(&["publish", "news", "x"]), Reply::Int(0));
     wait_until("the hello to be replicated", || offset(&other) > offset(&replica));
     assert_eq!(master.stop(), Some(0));
     allow_failover(&sentinel);
@@ -117,4 +118,30 @@ fn sentinel_announcement_is_withdrawn_if_the_final_save_fails() {
     assert!(next_final_offset(&mut subscriber) > 0);
     assert_eq!(next_final_offset(&mut subscriber), 0);
     assert_eq!(client.call(&["GET", "key"]), bulk("v"));
+}
+
+#[test]
+fn sentinel_announcement_is_not_replaced_by_a_stop_during_a_load() {
+    let mut master = start_master(TempDir::new(), free_port(), &["--appendonly", "yes", "--rdbcompression", "no"]);
+    let mut client = master.client();
+    let value = "v".repeat(2_000);
+    (0..200).for_each(|key| assert_eq!(client.call(&["SET", &key.to_string(), &value]), status("OK")));
+    // The server answers after each key of a base file, but only after a batch of commands of an incremental file.
+    client.call(&["BGREWRITEAOF"]);
+    wait_until("the rewrite", || {
+        client.info("aof_rewrite_scheduled") == "0" && client.info("aof_rewrite_in_progress") == "0"
+    });
+    let mut subscriber = subscribe(&master);
+    assert_eq!(master.stop(), Some(0));
+    assert!(next_final_offset(&mut subscriber) > 0, "a master without a backlog announces its keys too");
+
+    let mut command = Command::new(binary());
+    command.args(["--bind", "127.0.0.1", "--appendonly", "yes", "--key-load-delay", "300000"]);
+    command.args(["--loading-process-events-interval-bytes", "1024"]);
+    let port = master.port;
+    let mut master = Server::loading_on_port(master.into_dir(), &mut command, port);
+    let mut subscriber = subscribe(&master);
+    assert_eq!(master.client().info("loading"), "1");
+    assert_eq!(master.stop(), Some(0));
+    assert_eq!(subscriber.try_call(&[&["PING"]]), None);
 }

@@ -213,7 +213,7 @@ fn data_offset_excludes_the_requests_of_a_shutdown() {
 }
 
 #[test]
-fn offset_before_hellos_is_that_of_the_last_write() {
+fn offset_before_messages_is_that_of_the_last_write() {
     let mut backlog = Backlog::new(SIZE_MIN, Vec::new());
     backlog.activate();
     backlog.append(&command(&[b"SELECT", b"3"]));
@@ -222,5 +222,9 @@ fn offset_before_hellos_is_that_of_the_last_write() {
     backlog.append(PING);
     backlog.append(&command(&[b"SELECT", b"0"]));
     backlog.append(&command(&[b"PUBLISH", b"__sentinel__:hello", b"hello"]));
-    assert_eq!((backlog.offset_before_hellos(), backlog.data_offset()), (last_write, backlog.offset()));
+    backlog.append(&command(&[b"MULTI"]));
+    backlog.append(&command(&[b"publish", b"news", b"x"]));
+    backlog.append(&command(&[b"SPUBLISH", b"news", b"x"]));
+    backlog.append(&command(&[b"EXEC"]));
+    assert_eq!((backlog.offset_before_messages(), backlog.data_offset()), (last_write, backlog.offset()));
 }

@@ -76,6 +76,15 @@ fn with_empty_replica(seed: u64) -> World {
     world
 }
 
+/// Returns a group in which the sentinels have never seen a key.
+fn without_keys(seed: u64) -> World {
+    let mut world = World::formed(2, 3, seed);
+    world.servers.iter_mut().for_each(|server| server.delete_keys());
+    (2..5).for_each(|sentinel| restart(&mut world, sentinel));
+    world.run(5_000);
+    world
+}
+
 #[track_caller]
 fn assert_no_failover(world: &mut World, reason: &str) {
     world.run(8_000);
@@ -145,6 +154,89 @@ fn empty_replica_that_has_followed_the_master_replaces_it_during_a_load() {
     world.servers[0].loads_until = world.now + 60_000;
     restart(&mut world, 0);
     assert_promoted(&mut world, 1);
+}
+
+#[test]
+fn empty_replica_that_has_missed_the_first_keys_waits_for_a_loading_master() {
+    for crashes_again in [false, true] {
+        let mut world = without_keys(0);
+        for sentinel in 0..3 {
+            set(&mut world, sentinel, "down-after-milliseconds", "5000");
+            set(&mut world, sentinel, "master-reboot-down-after-period", "500");
+        }
+        disconnect(&mut world, 1);
+        world.servers[0].reports_keys = true;
+        world.run(11_000);
+        world.servers[0].loads_until = world.now + 60_000;
+        restart(&mut world, 0);
+        world.run(3_000);
+        if crashes_again {
+            world.kill(0);
+        }
+        assert_no_failover(&mut world, "is empty");
+    }
+}
+
+#[test]
+fn lagging_replica_waits_for_a_stopped_master_whose_last_info_had_no_keys() {
+    for seed in seeds(4) {
+        let mut world = without_keys(seed);
+        world.servers.iter_mut().for_each(|server| server.reports_keys = true);
+        world.run(300);
+        disconnect(&mut world, 1);
+        world.run(300);
+        stop_cleanly(&mut world);
+        assert_no_failover(&mut world, "lacks writes that the master has saved");
+    }
+}
+
+#[test]
+fn lagging_replica_waits_for_a_master_that_has_restarted_twice_before_its_stop() {
+    let mut world = with_lagging_replica(2, 0);
+    (0..3).for_each(|sentinel| set(&mut world, sentinel, "down-after-milliseconds", "3000"));
+    for _ in 0..2 {
+        stop_cleanly(&mut world);
+        world.start(0);
+        world.run(2_000);
+    }
+    stop_cleanly(&mut world);
+    world.run(5_000);
+    assert_no_failover(&mut world, "has not synced");
+}
+
+#[test]
+fn lagging_replica_that_crashes_still_waits_for_a_stopped_master() {
+    let mut world = with_lagging_replica(2, 0);
+    stop_cleanly(&mut world);
+    world.run(3_000);
+    world.servers[1].restores_offset = false;
+    restart(&mut world, 1);
+    assert_no_failover(&mut world, "lacks writes that the master has saved");
+}
+
+/// The last INFO of the replica is older than the master's last write, which it has received nevertheless.
+#[test]
+fn connected_replica_that_crashes_replaces_a_stopped_master() {
+    let mut world = World::formed(2, 3, 0);
+    stop_cleanly(&mut world);
+    world.servers[1].restores_offset = false;
+    restart(&mut world, 1);
+    assert_promoted(&mut world, 1);
+}
+
+#[test]
+fn replica_that_skipped_a_command_and_restarts_is_eligible_only_after_a_sync() {
+    let mut world = World::formed(2, 3, 0);
+    world.servers[1].has_skipped = true;
+    world.kill(0);
+    world.run(3_000);
+    world.servers[1].has_skipped = false;
+    disconnect(&mut world, 1);
+    restart(&mut world, 1);
+    assert_no_failover(&mut world, "has skipped a command");
+    start_master_and_converge(&mut world);
+    world.kill(0);
+    world.until("a new master", 30_000, |world| world.advertised_master(0) == Some(1));
 }
 
 #[test]

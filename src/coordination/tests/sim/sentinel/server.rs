@@ -38,7 +38,7 @@ pub struct Server {
     /// offset.
     pub restores_offset: bool,
     pub writes: Vec<u64>,
-    reports_keys: bool,
+    pub reports_keys: bool,
     run_id: RunId,
     pub replid: RunId,
     replid2: RunId,
