@@ -114,18 +114,30 @@ impl Sentinel {
     pub(super) fn forcing_advice(&self, facts: &Facts, master: &Master) -> Option<String> {
         let replica = &master.replicas[&self.select_forced_replica(facts, master)?];
         let first = match master.server.down_since {
-            Some(_) => "Start the master again. If it cannot return,",
-            None => "A full sync repairs a replica. If the master fails before that,",
+            Some(_) => "Start the master again. If it cannot return,".to_string(),
+            None => format!("{}If the master fails before a sync,", self.repair_advice(master, &replica.server)),
         };
         let (name, address) = (&master.name, self.display_address(&replica.server.address));
         Some(format!("{first} 'SENTINEL FAILOVER {name}' promotes {address}, and the data that it lacks is lost."))
+    }
+
+    /// Returns how to repair a replica that has skipped a command. Any other gap closes when the replica reconnects.
+    fn repair_advice(&self, master: &Master, replica: &Server) -> String {
+        if !replica.info.has_skipped || master.server.down_since.is_some() {
+            return String::new();
+        }
+        let (address, own) = (self.display_address(&replica.address), &master.server.address);
+        let (host, port) = (self.display_host(own), own.port);
+        format!("To force a full sync, send {address} 'REPLICAOF NO ONE' and then 'REPLICAOF {host} {port}'. ")
     }
 
     /// Returns a line for each replica that an automatic failover passes over because of its data.
     fn excluded_replicas(&self, master: &Master) -> impl Iterator<Item = String> {
         master.replicas.values().filter(|it| it.server.info_at.is_some()).filter_map(move |replica| {
             let why = self.excluding_gap(master, &replica.server)?.text();
-            Some(format!("\n{} is not eligible, because it {why}.", self.display_address(&replica.server.address)))
+            let (address, advice) =
+                (self.display_address(&replica.server.address), self.repair_advice(master, &replica.server));
+            Some(format!("\n{address} is not eligible, because it {why}. {advice}").trim_end().to_string())
         })
     }
 

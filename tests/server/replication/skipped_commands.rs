@@ -3,9 +3,7 @@
 //! Covers INFO, WAIT, a restart and a Sentinel failover. `rename-command` simulates an older version that lacks the
 //! command.
 
-use std::time::Duration;
-
-use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, poll_until, status, wait_until};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, status, wait_until};
 use crate::sentinel::basics::{master_port, redstart_sentinel};
 
 fn replica_config(master: &Server, more: &str) -> String {
@@ -46,15 +44,15 @@ fn replica_that_skipped_a_command_is_not_counted_until_a_full_sync() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn replica_that_skipped_a_command_requests_a_full_sync_unless_it_is_writable() {
-    let (_other_master, writable) = diverged_pair("replica-read-only no\n");
+fn replica_that_skipped_a_command_is_repaired_by_the_commands_in_its_log() {
     let (master, replica) = diverged_pair("");
-    let is_complete = || replica.client().call(&["EXISTS", "list", "within"]) == Reply::Int(2);
-    assert!(poll_until(Duration::from_secs(300), is_complete), "{}", replica.log());
+    let port = master.port.to_string();
+    let advice = format!("'REPLICAOF NO ONE' and then 'REPLICAOF 127.0.0.1 {port}'");
+    wait_until("the advice", || replica.log().contains(&advice));
+    assert_eq!(replica.client().call(&["REPLICAOF", "NO", "ONE"]), status("OK"));
+    assert_eq!(replica.client().call(&["REPLICAOF", "127.0.0.1", &port]), status("OK"));
     wait_until("the replica to acknowledge", || acknowledged(&mut master.client()) == Reply::Int(1));
-    assert_eq!(master.client().info("sync_full"), "2");
-    assert!(!writable.log().contains("Requesting a full sync"));
+    assert_eq!(replica.client().call(&["EXISTS", "list", "within"]), Reply::Int(2));
 }
 
 #[test]
@@ -66,7 +64,7 @@ fn replica_that_skipped_a_command_is_not_chosen_by_a_sentinel() {
     let mut client = sentinel.client();
     let choice = format!("127.0.0.1:{} would take over", complete.port);
     wait_until("the sentinel's choice", || client.call(&["SENTINEL", "DOCTOR", "main"]).text().contains(&choice));
-    let reason = "is not eligible, because it has skipped a command";
+    let reason = "is not eligible, because it has skipped a command from its master. To force a full sync, send";
     wait_until("the reason", || client.call(&["SENTINEL", "DOCTOR", "main"]).text().contains(reason));
     assert_eq!(client.call(&["SENTINEL", "FAILOVER", "main"]), status("OK"));
     wait_until("a new master", || master_port(&sentinel) != master.port);
