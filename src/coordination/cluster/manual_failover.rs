@@ -208,7 +208,7 @@ impl Cluster {
     pub(super) fn on_manual_failover_request(&mut self, facts: &Facts, from: Peer, message: &Message) {
         let is_from_restarted_master =
             self.nodes.me().master == Some(from) && message.lease_header.is_some_and(|header| header.is_released);
-        if is_from_restarted_master && self.is_master_waiting(facts, from) {
+        if is_from_restarted_master && self.confirm_restart_request(facts, from) {
             let reason = "The master has restarted with older data. Starting a forced failover.";
             return self.take_over_on_request(facts, reason);
         }

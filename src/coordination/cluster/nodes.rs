@@ -246,6 +246,8 @@ pub struct Node {
     pub(crate) pending_address: Option<(Address, Millis)>,
     /// The last PONG from the recorded address said that the node has given up its write lease.
     pub(crate) has_replied_without_lease: bool,
+    /// When the first and the last request of this restarted master's current series of failover requests arrived.
+    pub(super) request_series: Option<(Millis, Millis)>,
     /// The last address that the node itself has given over a protected link.
     pub(super) confirmed_address: Option<Address>,
     /// The recorded address has changed since the start, and since the node last confirmed it.
@@ -308,6 +310,7 @@ impl Node {
             round_trip: 0,
             pending_address: None,
             has_replied_without_lease: false,
+            request_series: None,
             confirmed_address: None,
             has_moved: false,
             trust: Trust::None,

@@ -136,11 +136,18 @@ impl Cluster {
             .map(|(peer, _)| peer)
     }
 
-    /// Returns true if this replica's master has confirmed in a recent PONG that it still waits. Its request alone does
-    /// not show that: it may have been delayed until after the check, or come from a copy of the master.
-    pub(super) fn is_master_waiting(&self, facts: &Facts, master: Peer) -> bool {
-        let max_age_ms = REQUEST_MS.max(self.settings.node_timeout / 2);
-        self.nodes[master].has_replied_without_lease && self.nodes[master].has_run_since(facts.now.plus(-max_age_ms))
+    /// Records a failover request of this replica's restarted master, and returns true if that master still waits. One
+    /// request does not show that: it may have been delayed until after the check, or come from a copy of the master.
+    ///
+    /// A master that this replica can reach must confirm the request in a recent PONG. Any other must keep repeating
+    /// it, because delayed requests arrive all at once.
+    pub(super) fn confirm_restart_request(&mut self, facts: &Facts, master: Peer) -> bool {
+        let series = self.nodes[master].request_series.filter(|(_, last)| facts.now.since(*last) <= self.ping_limit());
+        let first = series.map_or(facts.now, |(first, _)| first);
+        self.nodes[master].request_series = Some((first, facts.now));
+        let (node, max_age_ms) = (&self.nodes[master], REQUEST_MS.max(self.settings.node_timeout / 2));
+        node.has_replied_without_lease && node.has_run_since(facts.now.plus(-max_age_ms))
+            || !self.is_responsive(facts, master) && facts.now.since(first) > REQUEST_MS
     }
 
     /// Ends the wait without a failover, and logs a warning if that is known to lose data.

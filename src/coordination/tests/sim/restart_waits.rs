@@ -1,5 +1,6 @@
 //! How long a restarted master waits for a replica that may have newer data.
 
+use redstart_coordination::cluster::core::Via;
 use redstart_coordination::cluster::wire::Body;
 
 use crate::world::disks::{Shard, Writes};
@@ -103,6 +104,39 @@ fn replica_that_returns_late_does_not_act_on_the_old_request() {
         write_for(&mut shard, 300);
         let writes = shard.members[0].writes.clone();
         assert_eq!((shard.settle(), &shard.members[masters].writes), (0, &writes));
+    }
+}
+
+#[test]
+fn replica_takes_over_although_its_pings_do_not_reach_the_crashed_master() {
+    for masters in MASTERS {
+        let (mut shard, writes) = shard_with_writes(masters, 1, false);
+        shard.world.hold_rules.push((masters, 0, |message| matches!(message.body, Body::Ping(_))));
+        crash_master(&mut shard);
+        let began = shard.world.now;
+        assert_eq!((shard.await_master(), &shard.members[masters].writes), (masters, &writes));
+        assert!(shard.world.now - began < NODE_TIMEOUT);
+    }
+}
+
+#[test]
+fn replica_that_cannot_reach_its_master_does_not_act_on_delayed_requests() {
+    for masters in MASTERS {
+        let (mut shard, _) = shard_with_writes(masters, 1, false);
+        shard.world.hold_rules.push((0, masters, |message| message.body == Body::ManualFailover));
+        crash_master(&mut shard);
+        shard.run(1_500);
+        shard.world.cuts.extend([(0, masters), (masters, 0)]);
+        await_old_master(&mut shard);
+        let requests = shard.world.take_held();
+        assert!(requests.len() > 1);
+        let address = shard.world.address(0).host;
+        let via = Via::Incoming { link: 0, remote: address, local: shard.world.address(masters).host };
+        for request in requests {
+            shard.world.apply(masters, |core, facts| core.on_message(facts, via, &request));
+        }
+        shard.run(2_000);
+        assert_eq!(shard.master(), Some(0));
     }
 }
 
