@@ -13,7 +13,6 @@ use redstart_base::millis::Millis;
 
 use super::core::{Action, Cluster, Facts, Level, To};
 use super::epoch::{Ballot, RequestStatus};
-use super::missing_data::FORCE_ADVICE;
 use super::nodes::{MYSELF, Node, Peer};
 use super::storage::Answer;
 use super::wire::{Body, Message};
@@ -117,7 +116,7 @@ impl Cluster {
     }
 
     pub(super) fn log_blocker(&mut self, facts: &Facts, blocker: &str) {
-        let advice = if facts.is_loading { String::new() } else { format!(" {FORCE_ADVICE}") };
+        let advice = if facts.is_loading { String::new() } else { format!(" {}", self.promotion_advice(facts)) };
         self.log(Level::Warning, format!("Currently unable to failover: {blocker}{advice}"));
     }
 

@@ -15,8 +15,8 @@ use super::core::{Cluster, Facts, Level, To};
 use super::nodes::{MYSELF, Node, Peer};
 use super::wire::{Body, DataReport, HistoryTag, LeaseHeader, Message};
 
-/// The advice that follows the reason why a replica is not promoted.
-pub const FORCE_ADVICE: &str = "To promote this replica anyway, run CLUSTER FAILOVER FORCE on it.";
+const FORCE_ADVICE: &str = "To promote this replica anyway, run CLUSTER FAILOVER FORCE on it.";
+const TAKEOVER_ADVICE: &str = "Too few voters are reachable for an election. To promote this replica anyway, run CLUSTER FAILOVER TAKEOVER on it.";
 
 /// What a replica holds, according to its header.
 struct ReplicaData {
@@ -83,6 +83,19 @@ impl Cluster {
             true => DataReport { offset: self.data.files.offset, history: None, equal_history: None, is_final: true },
             false => DataReport { offset, history, equal_history, is_final: true },
         };
+        self.broadcast_report(facts, report);
+    }
+
+    /// Withdraws the announcement, because this master has failed to save its data.
+    pub fn withdraw_final_offset(&mut self, facts: &Facts) {
+        // During a load or a restart check, the announcement describes files that are on disk already.
+        if self.nodes.me().owns_slots() && !facts.is_loading && !self.may_have_old_data() {
+            // This report replaces the previous one, and no replica is behind it.
+            self.broadcast_report(facts, DataReport { offset: 0, history: None, equal_history: None, is_final: true });
+        }
+    }
+
+    fn broadcast_report(&mut self, facts: &Facts, report: DataReport) {
         let peers = self.linked_peers(Node::supports_extensions);
         if !peers.is_empty() {
             self.send(facts, To::Peers(peers), Body::DataReport { master: self.nodes.me().id, age_ms: 0, report });
@@ -130,6 +143,11 @@ impl Cluster {
         let master = self.nodes.me().master.filter(|master| self.nodes[*master].owns_slots())?;
         let matters = !facts.is_loading && (facts.has_skipped_command || !self.is_responsive(facts, master));
         self.election_blocker(facts, false).filter(|_| matters)
+    }
+
+    /// Returns the advice that follows the reason why this replica is not promoted.
+    pub fn promotion_advice(&self, facts: &Facts) -> &'static str {
+        if self.may_reach_quorum(facts) { FORCE_ADVICE } else { TAKEOVER_ADVICE }
     }
 
     /// Returns true if this voter must refuse the request because the candidate lacks data, and informs the candidate.

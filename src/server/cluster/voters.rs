@@ -2,7 +2,6 @@
 //!
 //! Counterpart in C Redis: none.
 
-use redstart_coordination::cluster::missing_data::FORCE_ADVICE;
 use redstart_coordination::cluster::quorum::FailoverBlocker;
 use redstart_coordination::cluster::voters::{NoConfigReason, VoterId};
 use redstart_coordination::cluster::{Cluster, Facts, NodeId};
@@ -99,10 +98,11 @@ impl super::ClusterNode {
                 )
             }
         };
-        // The cluster doctor recognizes this text by its first words.
-        let failover = core
-            .promotion_blocker(facts)
-            .map_or(failover, |reason| format!("no automatic promotion. {reason} {FORCE_ADVICE}"));
+        // The cluster doctor splits the text at "; no automatic promotion. ".
+        let failover = match core.promotion_blocker(facts) {
+            Some(reason) => format!("{failover}; no automatic promotion. {reason} {}", core.promotion_advice(facts)),
+            None => failover,
+        };
         let fault = match core.state().is_ok && core.is_group_election_blocked() {
             true => "this master waits for an election that its group cannot hold (min-replicas-to-ack)".to_owned(),
             false => core.state().reason.to_string(),

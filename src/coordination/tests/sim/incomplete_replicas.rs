@@ -96,6 +96,17 @@ fn failed_shutdown_does_not_prevent_a_later_failover() {
 }
 
 #[test]
+fn lagging_replica_replaces_a_master_that_has_exited_after_a_failed_save() {
+    for masters in MASTERS {
+        let mut shard = lagging_shard(masters, 1, 1);
+        shard.world.apply(0, |core, facts| core.announce_final_offset(facts, facts.offset, None));
+        shard.world.apply(0, |core, facts| core.withdraw_final_offset(facts));
+        shard.world.kill(0);
+        assert_eq!(shard.await_master(), masters);
+    }
+}
+
+#[test]
 fn replica_that_has_skipped_a_command_is_not_promoted() {
     for masters in MASTERS {
         let mut world = World::formed(masters, 1, 1);

@@ -256,7 +256,7 @@ fn node_problems(
         problems.push(format!("This replica's link to its master is {status}{reason}"));
     }
     let failover = node_facts.info_field("cluster_failover");
-    problems.extend(failover.and_then(|text| text.strip_prefix("no automatic promotion. ")).map(str::to_owned));
+    problems.extend(failover.and_then(|text| split_failover_text(text).1).map(str::to_owned));
     if let Some((what, advice)) = bus_secret::mismatch(&node_facts.fields) {
         problems.push(format!("{what}: {advice}"));
     }
@@ -563,6 +563,11 @@ fn require_replicas(cluster: &Cluster<'_>) -> Result<(), String> {
     }
 }
 
+/// Splits `cluster_failover` into the text about the cluster and the reason why this replica is not promoted.
+fn split_failover_text(text: &str) -> (&str, Option<&str>) {
+    text.split_once("; no automatic promotion. ").map_or((text, None), |(cluster, replica)| (cluster, Some(replica)))
+}
+
 /// Checks whether a failover quorum exists. Uses `cluster_failover_possible` if the servers report it. Otherwise a
 /// majority of the masters must remain after one more fails.
 fn quorum(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> Result<String, String> {
@@ -570,7 +575,7 @@ fn quorum(cluster: &Cluster<'_>, facts: &[Facts], known: &[NodeInfo]) -> Result<
     if let Some(facts) = facts.iter().find(|facts| failover_possible(facts) == Some(0)) {
         return Err(facts
             .info_field("cluster_failover")
-            .unwrap_or("A node reports that no failover is possible")
+            .map_or("A node reports that no failover is possible", |text| split_failover_text(text).0)
             .to_owned());
     }
     if facts.iter().all(|facts| failover_possible(&facts) == Some(1)) {
