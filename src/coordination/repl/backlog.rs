@@ -153,6 +153,10 @@ impl Backlog {
 
     /// Records that the stream before a restart ended with `range`, which contains no write.
     pub fn set_lost_control_range(&mut self, range: Range<u64>) {
+        // A replica that has missed only this range still has every write at the next shutdown.
+        if self.end - self.idle_bytes == range.end {
+            self.idle_bytes += range.end.saturating_sub(range.start);
+        }
         self.lost_control_range = range;
     }
 

@@ -54,7 +54,6 @@ use super::exec::checks::SlowPathFlags;
 use super::exec::pause::{PausePurpose, PauseScope};
 use super::runtime::event_loop::Reactor;
 use super::runtime::links::LinkId;
-use super::runtime::shutdown::ShutdownSave;
 use super::startup;
 
 pub struct ClusterNode {
@@ -306,22 +305,30 @@ impl Server {
     }
 
     /// Notifies the cluster state machine of a clean shutdown, writes nodes.conf if needed, and sends pending messages.
-    pub(super) fn shut_down_cluster(&mut self, saving: ShutdownSave) {
+    /// Without `keeps_data`, a master returns with less data than any replica has, so a failover must not wait for it.
+    pub(super) fn shut_down_cluster(&mut self, keeps_data: bool) {
         let facts = self.cluster_facts();
-        // A master that keeps nothing returns with less data than any replica has, so a failover must not wait for it.
-        let saves = saving == ShutdownSave::Yes || saving == ShutdownSave::ByConfig && !self.config.save.is_empty();
-        let keeps_data = self.config.appendonly || saves;
         if let Some(node) = &mut self.cluster {
             node.secret.save_own_secret(&node.file.key_path());
             // Announce the offset before the final save, which may take longer than the node timeout.
             if keeps_data {
-                let offset = self.replication.backlog.data_offset();
+                let offset = self.replication.backlog.offset_before_hellos();
                 let equal_id = self.replication.ids.second_with_all_writes(offset).map(|(id, _)| id);
                 node.core.announce_final_offset(&facts, offset, equal_id);
             }
             node.core.shut_down(&facts);
             self.run_cluster_actions();
             self.flush_cluster_config();
+            self.links.flush_all();
+        }
+    }
+
+    /// Tells the other nodes at once that the offset announced by `shut_down_cluster` is not on disk.
+    pub(crate) fn withdraw_final_offset_from_cluster(&mut self) {
+        let facts = self.cluster_facts();
+        if let Some(node) = &mut self.cluster {
+            node.core.withdraw_final_offset(&facts);
+            self.run_cluster_actions();
             self.links.flush_all();
         }
     }

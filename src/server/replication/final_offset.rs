@@ -19,6 +19,7 @@ impl Server {
     /// Withdraws the announcement, because this master keeps running or has failed to save its data.
     pub(crate) fn withdraw_final_offset(&mut self) {
         self.send_final_offset(0);
+        self.withdraw_final_offset_from_cluster();
     }
 
     fn send_final_offset(&mut self, offset: u64) {

@@ -320,15 +320,15 @@ impl Server {
         if by_client {
             self.persistence.reject_during_initial_aof(options)?;
         }
+        let keeps_data = self.config.appendonly || self.saves_snapshot_at_shutdown(options);
         // Notify the cluster state machine of the shutdown first. The final save may take so long that this master's
         // write lease expires.
-        self.shut_down_cluster(options.saving);
+        self.shut_down_cluster(keeps_data);
         if self.persistence.aof_rewrite_in_progress() {
             log::warn!("There is a child rewriting the AOF. Killing it!");
         }
         self.kill_child();
         // The sentinels may replace this master during a long save. Without files, waiting for its return gains nothing.
-        let keeps_data = self.config.appendonly || self.saves_snapshot_at_shutdown(options);
         let has_announced = keeps_data && self.announce_final_offset();
         let saved = self.save_for_shutdown(options).inspect_err(|_| {
             if has_announced {

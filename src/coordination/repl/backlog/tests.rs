@@ -179,6 +179,18 @@ fn backlog_matches_a_vec_model_under_random_operations() {
 }
 
 #[test]
+fn pings_from_before_a_restart_do_not_count_as_writes() {
+    let mut backlog = Backlog::new(SIZE_MIN, Vec::new());
+    backlog.restart_at(1_028);
+    backlog.activate();
+    backlog.set_lost_control_range(1_000..1_028);
+    backlog.append(PING);
+    assert_eq!(backlog.offset_before_hellos(), 1_000);
+    backlog.append(&command(&[b"DEL", b"key"]));
+    assert_eq!(backlog.offset_before_hellos(), backlog.offset());
+}
+
+#[test]
 fn padding_fills_exactly_the_lost_control_range() {
     let mut backlog = Backlog::new(SIZE_MIN, Vec::new());
     backlog.restart_at(50_000);
