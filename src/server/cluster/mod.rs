@@ -401,6 +401,10 @@ impl Server {
     pub(super) fn revalidate_leadership(&mut self) {
         let now = self.clock.mono_ms();
         let Some(node) = &mut self.cluster else { return };
+        // The lease may have been granted since this event loop iteration began.
+        if node.writes_leased_until.is_none() {
+            node.capture_lease_deadline(now);
+        }
         if let Some(until) = node.core.revalidating_until(now).filter(|_| !self.pause.is_on_for(PausePurpose::Majority))
         {
             node.next_tick_us = 0;
@@ -416,11 +420,8 @@ impl Server {
             self.check_sentinel_lease();
         }
         let now = self.clock.mono_ms();
-        if let Some(node) = &mut self.cluster
-            && node.core.nodes().me().owns_slots()
-            && node.core.may_write(now)
-        {
-            node.writes_leased_until = node.core.state().writable_until;
+        if let Some(node) = &mut self.cluster {
+            node.capture_lease_deadline(now);
         }
     }
 
@@ -498,6 +499,13 @@ impl Server {
 }
 
 impl ClusterNode {
+    #[inline]
+    fn capture_lease_deadline(&mut self, now: Millis) {
+        if self.core.nodes().me().owns_slots() && self.core.may_write(now) {
+            self.writes_leased_until = self.core.state().writable_until;
+        }
+    }
+
     /// Returns the time of the next cluster timer tick, or an earlier time if keys can be deleted or migrated by then.
     pub(crate) fn due_us(&self, now_us: u64) -> u64 {
         let can_drop = self.dropping.as_ref().is_some_and(|dropping| dropping.can_continue);
