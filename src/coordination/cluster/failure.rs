@@ -172,7 +172,8 @@ impl Cluster {
         if is_refused {
             node.renewed_from = None;
         } else if ping_sent > node.last_void_ping {
-            node.renewed_from = node.acked_ping_sent;
+            // If several pings were outstanding, this PONG may answer an older one than `acked_ping_sent` suggests.
+            node.renewed_from = node.acked_ping_sent.min(ping_sent);
         }
     }
 

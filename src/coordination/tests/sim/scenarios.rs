@@ -41,6 +41,26 @@ fn check_failover_of_dead_master(masters: usize) {
 }
 
 #[test]
+fn pongs_from_before_a_stall_do_not_renew_the_lease_of_a_replaced_master() {
+    for seed in seeds(3) {
+        let mut world = World::formed(3, 1, seed);
+        // Each CLUSTER FORGET pings all nodes, so two PONGs of each master arrive during the stall.
+        for replica in [4, 5] {
+            let id = world.id(replica);
+            world.kill(replica);
+            world.apply(0, |core, facts| core.forget(facts, id)).unwrap();
+        }
+        world.pause(0, 4 * TIMEOUT);
+        world.run(100);
+        world.split(&[0]);
+        world.until("its replica takes over", 3 * TIMEOUT, |w| w.writes(3));
+        // The simulator checks for two writable masters.
+        world.run(6 * TIMEOUT);
+        assert!(!world.writes(0));
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn failover_completes_within_a_second_after_node_timeout() {
     check_failover_of_dead_master(3);
