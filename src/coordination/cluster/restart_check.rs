@@ -22,9 +22,6 @@ use super::nodes::{Flags, MYSELF, Node, Peer};
 use super::wire::{Body, LeaseHeader};
 use crate::recency::Recency;
 
-/// How long a restarted master waits for its remaining replicas, which may have more data, before it chooses the
-/// replica that takes over.
-const CHOICE_MS: i64 = 500;
 /// An election needs this many fsyncs in sequence. The check lasts at most as long as they may take.
 const ELECTION_SYNCS: i64 = 3;
 /// How long a master's request that a replica take over is valid. The master repeats the request, and waits for the
@@ -121,8 +118,9 @@ impl Cluster {
     /// Returns the replica to ask now. The choice changes only if that replica fails, so that elections do not compete.
     fn choose_successor(&self, facts: &Facts, restart: &RestartCheck, since: Millis) -> Option<Peer> {
         let replicas = || self.nodes.replicas_of(MYSELF);
-        let all_respond = replicas().all(|(peer, _)| self.is_responsive(facts, peer));
-        if restart.request.is_none() && !all_respond && facts.now.since(since) <= CHOICE_MS {
+        // A silent replica may have more data than those that answer.
+        let is_awaited = |peer| !self.is_responsive(facts, peer) && self.waits_for_replica(facts, restart, since, peer);
+        if restart.request.is_none() && replicas().any(|(peer, _)| is_awaited(peer)) {
             return None;
         }
         let has_last_history = |node: &Node| {

@@ -60,6 +60,20 @@ fn crashed_master_waits_for_a_stalled_replica_even_if_it_is_restarted_meanwhile(
 }
 
 #[test]
+fn crashed_master_waits_for_a_stalled_replica_although_a_lagging_one_answers() {
+    for masters in MASTERS {
+        let (mut shard, _) = shard_with_writes(masters, 2, false);
+        let (lagging, complete) = (masters, 2 * masters);
+        shard.world.nodes[lagging].is_stream_stalled = true;
+        write_for(&mut shard, 300);
+        let writes = shard.members[0].writes.clone();
+        shard.world.pause(complete, NODE_TIMEOUT - 1_000);
+        crash_master(&mut shard);
+        assert_eq!((shard.await_master(), &shard.members[complete].writes), (complete, &writes));
+    }
+}
+
+#[test]
 fn crashed_master_waits_for_an_election_that_is_delayed() {
     for masters in MASTERS {
         let (mut shard, writes) = shard_with_writes(masters, 1, false);
