@@ -85,7 +85,7 @@ fn missed_writes(master: &Master, replica: &Server) -> Option<DataGap> {
     if replica.info.has_skipped || replica.earlier_gap == Some(DataGap::Skipped) {
         return Some(DataGap::Skipped);
     }
-    let (announced, _) = master.server.final_offset.filter(|(announced, _)| announced.offset > 0)?;
+    let (announced, _) = master.server.final_offset.filter(|(announced, _)| announced.offset.is_some())?;
     if has_unknown_offset(&replica.info) { replica.earlier_gap } else { announced.gap_of(&replica.info) }
 }
 

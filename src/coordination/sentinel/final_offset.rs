@@ -13,22 +13,24 @@ use redstart_base::ids::RunId;
 use super::core::{Facts, Sentinel};
 use super::data_gap::DataGap;
 use super::info::{Info, is_replid_set};
-use super::instance::{InstanceId, Key};
+use super::instance::{InstanceId, Key, Server};
 use super::instance_link::{HELLO_CHANNEL, PendingRequest};
 
 const PREFIX: &str = "final-offset";
+const WITHDRAWN: &str = "none";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FinalOffset {
     /// The master's current and previous replication id.
     pub replids: [RunId; 2],
-    /// The offset after the last write. 0 withdraws an earlier announcement.
-    pub offset: u64,
+    /// The offset after the last write. `None` withdraws an earlier announcement.
+    pub offset: Option<u64>,
 }
 
 impl fmt::Display for FinalOffset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX} {} {} {}", self.replids[0], self.replids[1], self.offset)
+        let offset = self.offset.map_or_else(|| WITHDRAWN.to_owned(), |offset| offset.to_string());
+        write!(f, "{PREFIX} {} {} {offset}", self.replids[0], self.replids[1])
     }
 }
 
@@ -36,14 +38,17 @@ impl FinalOffset {
     fn parse(text: &str) -> Option<FinalOffset> {
         let [PREFIX, replid, replid2, offset] = text.split(' ').collect::<Vec<_>>()[..] else { return None };
         let replids = [RunId::parse(replid.as_bytes())?, RunId::parse(replid2.as_bytes())?];
-        Some(FinalOffset { replids, offset: offset.parse().ok()? })
+        Some(FinalOffset { replids, offset: if offset == WITHDRAWN { None } else { Some(offset.parse().ok()?) } })
+    }
+
+    fn names(&self, replid: &str) -> bool {
+        is_replid_set(replid) && self.replids.iter().any(|id| id.as_str() == replid)
     }
 
     /// Returns what a replica that knows its offset lacks.
     pub(super) fn gap_of(&self, replica: &Info) -> Option<DataGap> {
-        let is_shared = |replid: &String| is_replid_set(replid) && self.replids.iter().any(|id| id.as_str() == replid);
-        if is_shared(&replica.replid) || is_shared(&replica.replid2) {
-            (replica.offset < self.offset).then_some(DataGap::Behind)
+        if self.names(&replica.replid) || self.names(&replica.replid2) {
+            (Some(replica.offset) < self.offset).then_some(DataGap::Behind)
         } else {
             // Each restart gives the master a new id, so this replica has missed at least its whole last run.
             is_replid_set(&replica.replid).then_some(DataGap::Unsynced)
@@ -65,33 +70,49 @@ impl Sentinel {
     pub(super) fn relay_final_offset(&mut self, peer: InstanceId) {
         let master = &self.masters[&peer.master()];
         let is_away = master.server.down_since.is_some() || !self.is_up(&master.server);
-        if let Some((announced, _)) = master.server.final_offset.filter(|(it, _)| is_away && it.offset > 0) {
+        if let Some((announced, _)) = master.server.final_offset.filter(|(it, _)| is_away && it.offset.is_some()) {
             let text = format!("{announced} {}", master.name);
             let request = vec![b"PUBLISH".to_vec(), HELLO_CHANNEL.to_vec(), text.into_bytes()];
             self.send_request(peer, PendingRequest::Ignored, request);
         }
     }
 
-    /// Adopts a final offset that another sentinel has repeated, unless this sentinel has heard the master itself.
+    /// Adopts a final offset that another sentinel has repeated, unless this sentinel has heard the master itself, or
+    /// has seen a later run of it. The sender may have been cut off from the master since an earlier shutdown.
     pub(super) fn on_relayed_final_offset(&mut self, facts: &Facts, text: &[u8]) {
         if let Some((announced, name)) = str::from_utf8(text).ok().and_then(|text| text.rsplit_once(' '))
             && let Some(announced) = FinalOffset::parse(announced)
             && let Some(key) = self.find_master(name)
         {
             let server = &mut self.masters.get_mut(&key).expect("master exists").server;
-            server.final_offset.get_or_insert((announced, facts.now));
+            let info = server.info_before_load.as_deref().unwrap_or(&server.info);
+            if server.info_at.is_none() || info.is_loading || announced.names(&info.replid) {
+                server.final_offset.get_or_insert((announced, facts.now));
+            }
         }
     }
 
-    /// Forgets the final offset once the master has restarted and serves clients. A failover that is still running, or
-    /// that starts before the master's flag is cleared, must not find a lagging replica eligible.
+    /// Forgets the final offset once the master has restarted and serves clients or a replica. A failover that is still
+    /// running, or that starts before the master's flag is cleared, must not find a lagging replica eligible.
     pub(super) fn expire_final_offset(&mut self, key: Key) {
-        let master = self.masters.get_mut(&key).expect("master exists");
-        let server = &mut master.server;
-        let is_serving = server.down_since.is_none() && master.failover.is_none() && !server.info.is_loading;
-        server.final_offset.take_if(|(announced, at)| {
-            let is_obsolete = announced.offset == 0 || server.info.replid != announced.replids[0].as_str();
-            is_obsolete && is_serving && server.info_at > Some(*at)
+        let master = &self.masters[&key];
+        let server = &master.server;
+        let Some((announced, at)) = server.final_offset.filter(|_| master.failover.is_none()) else { return };
+        let shows_later_run =
+            |other: &Server| other.info_at > Some(at) && other.info.replid != announced.replids[0].as_str();
+        let is_withdrawn = announced.offset.is_none() && server.info_at > Some(at);
+        let is_serving =
+            server.down_since.is_none() && !server.info.is_loading && (is_withdrawn || shows_later_run(server));
+        // A sentinel that is cut off from the master learns of its return from the replicas.
+        let is_followed = master.replicas.values().map(|replica| &replica.server).any(|replica| {
+            let is_master = |(host, port): &(String, u16)| self.matches_address(host, *port, &server.address);
+            // A link to an earlier run of the master can still count as up, until it times out.
+            let is_live = replica.info_at.is_some_and(|read| read.since(at) - 1_000 > replica.info.link_idle_ms);
+            let follows = replica.info.is_link_up && replica.info.master.as_ref().is_some_and(is_master);
+            follows && is_live && shows_later_run(replica)
         });
+        if is_serving || is_followed {
+            self.masters.get_mut(&key).expect("master exists").server.final_offset = None;
+        }
     }
 }

@@ -22,6 +22,8 @@ pub struct Info {
     pub is_link_up: bool,
     /// How long the link to the master has been down; -1000 if it has not been up since the server started.
     pub link_down_ms: i64,
+    /// How long the master has sent nothing on a link that is up, rounded down to seconds.
+    pub link_idle_ms: i64,
     pub is_syncing: bool,
     pub priority: i64,
     pub offset: u64,
@@ -73,6 +75,7 @@ impl Default for Info {
             master: None,
             is_link_up: false,
             link_down_ms: 0,
+            link_idle_ms: 0,
             is_syncing: false,
             priority: 100,
             offset: 0,
@@ -118,6 +121,7 @@ impl Info {
                 b"master_host" => host = string(),
                 b"master_port" => port = number() as u16,
                 b"master_link_status" => info.is_link_up = value == b"up",
+                b"master_last_io_seconds_ago" => info.link_idle_ms = number().saturating_mul(1_000),
                 b"master_link_down_since_seconds" => info.link_down_ms = number().saturating_mul(1_000),
                 b"master_sync_in_progress" => info.is_syncing = value == b"1",
                 b"slave_priority" => info.priority = number(),

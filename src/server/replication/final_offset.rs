@@ -12,20 +12,20 @@ impl Server {
         let is_master = !self.replication.is_replica() && self.sentinel.is_none();
         if is_master {
             let backlog = &self.replication.backlog;
-            // Without a backlog no replica has synced and writes are not counted, but 0 would be a withdrawal.
-            let has_unreplicated_keys = !backlog.is_active() && self.ks.total_keys() > 0;
-            self.send_final_offset(backlog.offset_before_messages().max(u64::from(has_unreplicated_keys)));
+            let (offset, has_keys) = (backlog.offset_before_messages(), self.ks.total_keys() > 0);
+            // Keys from the files have no offset. A master that has neither keys nor writes has nothing to protect.
+            self.send_final_offset((offset > 0 || has_keys).then_some(offset));
         }
         is_master
     }
 
     /// Withdraws the announcement, because this master keeps running or has failed to save its data.
     pub(crate) fn withdraw_final_offset(&mut self) {
-        self.send_final_offset(0);
+        self.send_final_offset(None);
         self.withdraw_final_offset_from_cluster();
     }
 
-    fn send_final_offset(&mut self, offset: u64) {
+    fn send_final_offset(&mut self, offset: Option<u64>) {
         let ids = &self.replication.ids;
         let text = FinalOffset { replids: [ids.id, ids.second_id()], offset }.to_string();
         let receivers = self.pubsub.receivers(HELLO_CHANNEL);

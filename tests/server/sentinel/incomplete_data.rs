@@ -48,11 +48,11 @@ fn subscribe(master: &Server) -> Client {
     subscriber
 }
 
-/// Returns the offset in the next announcement, skipping hellos.
-fn next_final_offset(subscriber: &mut Client) -> u64 {
+/// Returns the offset in the next announcement, or `None` for a withdrawal. Skips hellos.
+fn next_final_offset(subscriber: &mut Client) -> Option<u64> {
     loop {
         if let Reply::Status(text) = &subscriber.reply().list()[2] {
-            return text.rsplit(' ').next().unwrap().parse().unwrap();
+            return text.rsplit(' ').next().filter(|word| *word != "none").map(|word| word.parse().unwrap());
         }
     }
 }
@@ -115,8 +115,8 @@ fn sentinel_announcement_is_withdrawn_if_the_final_save_fails() {
     std::fs::create_dir_all(snapshot.join("obstacle")).unwrap();
     let mut subscriber = subscribe(&master);
     assert!(matches!(client.call(&["SHUTDOWN"]), Reply::Error(_)));
-    assert!(next_final_offset(&mut subscriber) > 0);
-    assert_eq!(next_final_offset(&mut subscriber), 0);
+    assert!(next_final_offset(&mut subscriber) > Some(0));
+    assert_eq!(next_final_offset(&mut subscriber), None);
     assert_eq!(client.call(&["GET", "key"]), bulk("v"));
 }
 
@@ -133,7 +133,7 @@ fn sentinel_announcement_is_not_replaced_by_a_stop_during_a_load() {
     });
     let mut subscriber = subscribe(&master);
     assert_eq!(master.stop(), Some(0));
-    assert!(next_final_offset(&mut subscriber) > 0, "a master without a backlog announces its keys too");
+    assert!(next_final_offset(&mut subscriber).is_some(), "a master without a backlog announces its keys too");
 
     let mut command = Command::new(binary());
     command.args(["--bind", "127.0.0.1", "--appendonly", "yes", "--key-load-delay", "300000"]);

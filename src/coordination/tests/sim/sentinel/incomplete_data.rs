@@ -285,6 +285,33 @@ fn restarted_sentinel_learns_the_final_offset_from_the_others() {
 }
 
 #[test]
+fn final_offset_of_an_earlier_run_does_not_exclude_a_complete_replica() {
+    let mut world = World::formed(2, 3, 0);
+    stop_cleanly(&mut world);
+    // This sentinel misses the later runs of the master, and keeps repeating the announcement.
+    world.cuts.extend([(0, 4), (4, 0)]);
+    world.start(0);
+    world.run(3_000);
+    restart(&mut world, 0);
+    world.run(12_000);
+    world.kill(0);
+    assert_promoted(&mut world, 1);
+}
+
+#[test]
+fn master_without_a_write_since_its_start_excludes_a_replica_that_has_not_synced() {
+    let mut world = with_lagging_replica(2, 0);
+    world.servers[0].restores_offset = false;
+    restart(&mut world, 0);
+    world.run(3_000);
+    let announced = FinalOffset { offset: Some(0), ..world.servers[0].final_offset() };
+    world.publish(0, |message| message.status(&announced.to_string()));
+    world.run(50);
+    world.kill(0);
+    assert_no_failover(&mut world, "has not synced");
+}
+
+#[test]
 fn complete_replica_replaces_a_stopped_master_despite_its_priority() {
     let mut world = with_lagging_replica(3, 0);
     world.servers[1].priority = 1;
@@ -296,7 +323,7 @@ fn complete_replica_replaces_a_stopped_master_despite_its_priority() {
 #[test]
 fn lagging_replica_replaces_a_master_that_has_withdrawn_its_final_offset() {
     let mut world = with_lagging_replica(2, 0);
-    let withdrawal = FinalOffset { offset: 0, ..begin_shutdown(&mut world) };
+    let withdrawal = FinalOffset { offset: None, ..begin_shutdown(&mut world) };
     world.publish(0, |message| message.status(&withdrawal.to_string()));
     world.run(50);
     world.kill(0);

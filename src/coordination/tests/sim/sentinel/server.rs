@@ -186,7 +186,7 @@ impl Server {
 
     /// Returns what this master announces at a clean shutdown.
     pub fn final_offset(&self) -> FinalOffset {
-        FinalOffset { replids: [self.replid, self.replid2], offset: self.offset() }
+        FinalOffset { replids: [self.replid, self.replid2], offset: Some(self.offset()) }
     }
 
     pub fn info(&self, view: &View<'_>) -> String {
