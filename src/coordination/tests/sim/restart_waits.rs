@@ -74,6 +74,17 @@ fn crashed_master_waits_for_a_stalled_replica_although_a_lagging_one_answers() {
 }
 
 #[test]
+fn crashed_master_asks_the_other_replica_if_its_pings_do_not_reach_one() {
+    for masters in MASTERS {
+        let (mut shard, writes) = shard_with_writes(masters, 2, false);
+        shard.world.hold_rules.push((0, masters, |message| matches!(message.body, Body::Ping(_))));
+        crash_master(&mut shard);
+        let successor = 2 * masters;
+        assert_eq!((shard.await_master(), &shard.members[successor].writes), (successor, &writes));
+    }
+}
+
+#[test]
 fn crashed_master_waits_for_an_election_that_is_delayed() {
     for masters in MASTERS {
         let (mut shard, writes) = shard_with_writes(masters, 1, false);
