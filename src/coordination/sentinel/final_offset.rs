@@ -9,6 +9,7 @@
 use std::fmt;
 
 use redstart_base::ids::RunId;
+use redstart_base::millis::Millis;
 
 use super::core::{Facts, Sentinel};
 use super::data_gap::DataGap;
@@ -45,6 +46,12 @@ impl FinalOffset {
         is_replid_set(replid) && self.replids.iter().any(|id| id.as_str() == replid)
     }
 
+    /// Returns true if an INFO from after the announcement, which was made at `at`, shows that the master serves again.
+    fn is_superseded(&self, master: &Server, at: Millis) -> bool {
+        let has_resumed = self.offset.is_none() || master.info.replid != self.replids[0].as_str();
+        has_resumed && !master.info.is_loading && master.info_at > Some(at)
+    }
+
     /// Returns what a replica that knows its offset lacks.
     pub(super) fn gap_of(&self, replica: &Info) -> Option<DataGap> {
         if self.names(&replica.replid) || self.names(&replica.replid2) {
@@ -66,28 +73,29 @@ impl Sentinel {
         }
     }
 
-    /// Repeats the final offset of a master that does not answer to another sentinel.
-    pub(super) fn relay_final_offset(&mut self, peer: InstanceId) {
+    /// Repeats the final offset of a master that does not answer to another sentinel, with its age in milliseconds.
+    pub(super) fn relay_final_offset(&mut self, facts: &Facts, peer: InstanceId) {
         let master = &self.masters[&peer.master()];
         let is_away = master.server.down_since.is_some() || !self.is_up(&master.server);
-        if let Some((announced, _)) = master.server.final_offset.filter(|(it, _)| is_away && it.offset.is_some()) {
-            let text = format!("{announced} {}", master.name);
+        if let Some((announced, at)) = master.server.final_offset.filter(|(it, _)| is_away && it.offset.is_some()) {
+            let text = format!("{announced} {} {}", facts.now.since(at).max(0), master.name);
             let request = vec![b"PUBLISH".to_vec(), HELLO_CHANNEL.to_vec(), text.into_bytes()];
             self.send_request(peer, PendingRequest::Ignored, request);
         }
     }
 
     /// Adopts a final offset that another sentinel has repeated, unless this sentinel has heard the master itself, or
-    /// has seen a later run of it. The sender may have been cut off from the master since an earlier shutdown.
+    /// has seen it run since. The sender may have been cut off from the master since an earlier shutdown.
     pub(super) fn on_relayed_final_offset(&mut self, facts: &Facts, text: &[u8]) {
-        if let Some((announced, name)) = str::from_utf8(text).ok().and_then(|text| text.rsplit_once(' '))
-            && let Some(announced) = FinalOffset::parse(announced)
+        if let Ok(text) = str::from_utf8(text)
+            && let [name, age_ms, announced] = text.rsplitn(3, ' ').collect::<Vec<_>>()[..]
+            && let (Some(announced), Ok(age_ms)) = (FinalOffset::parse(announced), age_ms.parse::<u32>())
             && let Some(key) = self.find_master(name)
         {
             let server = &mut self.masters.get_mut(&key).expect("master exists").server;
-            let info = server.info_before_load.as_deref().unwrap_or(&server.info);
-            if server.info_at.is_none() || info.is_loading || announced.names(&info.replid) {
-                server.final_offset.get_or_insert((announced, facts.now));
+            let at = facts.now.plus(-i64::from(age_ms));
+            if !announced.is_superseded(server, at) {
+                server.final_offset.get_or_insert((announced, at));
             }
         }
     }
@@ -98,20 +106,16 @@ impl Sentinel {
         let master = &self.masters[&key];
         let server = &master.server;
         let Some((announced, at)) = server.final_offset.filter(|_| master.failover.is_none()) else { return };
-        let shows_later_run =
-            |other: &Server| other.info_at > Some(at) && other.info.replid != announced.replids[0].as_str();
-        let is_withdrawn = announced.offset.is_none() && server.info_at > Some(at);
-        let is_serving =
-            server.down_since.is_none() && !server.info.is_loading && (is_withdrawn || shows_later_run(server));
         // A sentinel that is cut off from the master learns of its return from the replicas.
-        let is_followed = master.replicas.values().map(|replica| &replica.server).any(|replica| {
+        let follows_later_run = |Server { info, info_at, .. }: &Server| {
             let is_master = |(host, port): &(String, u16)| self.matches_address(host, *port, &server.address);
             // A link to an earlier run of the master can still count as up, until it times out.
-            let is_live = replica.info_at.is_some_and(|read| read.since(at) - 1_000 > replica.info.link_idle_ms);
-            let follows = replica.info.is_link_up && replica.info.master.as_ref().is_some_and(is_master);
-            follows && is_live && shows_later_run(replica)
-        });
-        if is_serving || is_followed {
+            let is_live = info.is_link_up && info_at.is_some_and(|read| read.since(at) - 1_000 > info.link_idle_ms);
+            is_live && info.master.as_ref().is_some_and(is_master) && !announced.names(&info.replid)
+        };
+        if server.down_since.is_none() && announced.is_superseded(server, at)
+            || master.replicas.values().any(|replica| follows_later_run(&replica.server))
+        {
             self.masters.get_mut(&key).expect("master exists").server.final_offset = None;
         }
     }

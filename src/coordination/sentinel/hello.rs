@@ -90,7 +90,7 @@ impl Sentinel {
             self.probe_lease_support(instance);
         }
         if matches!(instance, InstanceId::Peer(..)) {
-            self.relay_final_offset(instance);
+            self.relay_final_offset(facts, instance);
         }
         self.before_hello(facts, instance);
         if self.send_request(

@@ -79,7 +79,7 @@ pub struct Server {
     pub(super) role_since: Millis,
     /// When the server began to replicate from its current master.
     pub(super) followed_since: Millis,
-    /// What a master has announced at its shutdown, and when this sentinel learned of it.
+    /// What a master has announced at its shutdown, and when.
     pub(super) final_offset: Option<(FinalOffset, Millis)>,
     /// While the server is loading, its last INFO from before the load.
     pub(super) info_before_load: Option<Box<Info>>,

@@ -299,6 +299,22 @@ fn final_offset_of_an_earlier_run_does_not_exclude_a_complete_replica() {
 }
 
 #[test]
+fn sentinel_that_has_missed_two_restarts_learns_the_final_offset_from_the_others() {
+    let mut world = World::formed(2, 3, 0);
+    world.cuts.extend([(0, 4), (4, 0)]);
+    for _ in 0..2 {
+        restart(&mut world, 0);
+        world.run(5_000);
+    }
+    disconnect(&mut world, 1);
+    world.run(1_000);
+    stop_cleanly(&mut world);
+    world.run(8_000);
+    let report = world.apply(2, |core, facts| core.doctor_report(facts, NAME)).unwrap();
+    assert!(report.contains("lacks writes that the master has saved"), "{report}");
+}
+
+#[test]
 fn master_without_a_write_since_its_start_excludes_a_replica_that_has_not_synced() {
     let mut world = with_lagging_replica(2, 0);
     world.servers[0].restores_offset = false;
