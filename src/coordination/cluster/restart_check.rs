@@ -118,7 +118,8 @@ impl Cluster {
     /// Returns the replica to ask now. The choice changes only if that replica fails, so that elections do not compete.
     fn choose_successor(&self, facts: &Facts, restart: &RestartCheck, since: Millis) -> Option<Peer> {
         let replicas = || self.nodes.replicas_of(MYSELF);
-        // A silent replica may have more data than those that answer. One that only sends pings is not awaited longer.
+        // A silent replica may have more data than those that answer. Its own pings renew `waits_for_replica`,
+        // so the node timeout bounds this wait.
         let is_awaited = |peer| !self.is_responsive(facts, peer) && self.waits_for_replica(facts, restart, since, peer);
         let may_wait = restart.request.is_none() && facts.now.since(since) <= self.settings.node_timeout;
         if may_wait && replicas().any(|(peer, _)| is_awaited(peer)) {

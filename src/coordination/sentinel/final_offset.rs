@@ -84,8 +84,8 @@ impl Sentinel {
         }
     }
 
-    /// Adopts a final offset that another sentinel has repeated, unless this sentinel has heard the master itself, or
-    /// has seen it run since. The sender may have been cut off from the master since an earlier shutdown.
+    /// Adopts a final offset that another sentinel has repeated, unless this sentinel knows of the same or a later
+    /// shutdown, or has seen the master run since. Either sentinel may have been cut off from the master.
     pub(super) fn on_relayed_final_offset(&mut self, facts: &Facts, text: &[u8]) {
         if let Ok(text) = str::from_utf8(text)
             && let [name, age_ms, announced] = text.rsplitn(3, ' ').collect::<Vec<_>>()[..]
@@ -94,8 +94,10 @@ impl Sentinel {
         {
             let server = &mut self.masters.get_mut(&key).expect("master exists").server;
             let at = facts.now.plus(-i64::from(age_ms));
-            if !announced.is_superseded(server, at) {
-                server.final_offset.get_or_insert((announced, at));
+            let is_later =
+                |(held, held_at): (FinalOffset, Millis)| held.replids[0] != announced.replids[0] && at > held_at;
+            if server.final_offset.is_none_or(is_later) && !announced.is_superseded(server, at) {
+                server.final_offset = Some((announced, at));
             }
         }
     }

@@ -315,6 +315,20 @@ fn sentinel_that_has_missed_two_restarts_learns_the_final_offset_from_the_others
 }
 
 #[test]
+fn later_final_offset_replaces_the_one_that_a_cut_off_sentinel_has_heard() {
+    let mut world = World::formed(2, 3, 0);
+    stop_cleanly(&mut world);
+    world.cuts.extend([(0, 4), (4, 0)]);
+    disconnect(&mut world, 1);
+    world.start(0);
+    world.run(3_000);
+    stop_cleanly(&mut world);
+    world.run(8_000);
+    let report = world.apply(2, |core, facts| core.doctor_report(facts, NAME)).unwrap();
+    assert!(report.contains("lacks writes that the master has saved"), "{report}");
+}
+
+#[test]
 fn master_without_a_write_since_its_start_excludes_a_replica_that_has_not_synced() {
     let mut world = with_lagging_replica(2, 0);
     world.servers[0].restores_offset = false;
