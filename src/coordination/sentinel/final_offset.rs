@@ -24,6 +24,8 @@ const WITHDRAWN: &str = "none";
 pub struct FinalOffset {
     /// The master's current and previous replication id.
     pub replids: [RunId; 2],
+    /// The master's Unix time in microseconds. It orders the announcements, which can arrive late.
+    pub stamp: i64,
     /// The offset after the last write. `None` withdraws an earlier announcement.
     pub offset: Option<u64>,
 }
@@ -31,15 +33,16 @@ pub struct FinalOffset {
 impl fmt::Display for FinalOffset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let offset = self.offset.map_or_else(|| WITHDRAWN.to_owned(), |offset| offset.to_string());
-        write!(f, "{PREFIX} {} {} {offset}", self.replids[0], self.replids[1])
+        write!(f, "{PREFIX} {} {} {} {offset}", self.replids[0], self.replids[1], self.stamp)
     }
 }
 
 impl FinalOffset {
     fn parse(text: &str) -> Option<FinalOffset> {
-        let [PREFIX, replid, replid2, offset] = text.split(' ').collect::<Vec<_>>()[..] else { return None };
+        let [PREFIX, replid, replid2, stamp, offset] = text.split(' ').collect::<Vec<_>>()[..] else { return None };
         let replids = [RunId::parse(replid.as_bytes())?, RunId::parse(replid2.as_bytes())?];
-        Some(FinalOffset { replids, offset: if offset == WITHDRAWN { None } else { Some(offset.parse().ok()?) } })
+        let offset = if offset == WITHDRAWN { None } else { Some(offset.parse().ok()?) };
+        Some(FinalOffset { replids, stamp: stamp.parse().ok()?, offset })
     }
 
     fn names(&self, replid: &str) -> bool {
@@ -69,7 +72,10 @@ impl Sentinel {
         if let InstanceId::Master(key) = instance
             && let Some(announced) = str::from_utf8(text).ok().and_then(FinalOffset::parse)
         {
-            self.masters.get_mut(&key).expect("master exists").server.final_offset = Some((announced, facts.now));
+            let known = &mut self.masters.get_mut(&key).expect("master exists").server.final_offset;
+            if known.is_none_or(|(held, _)| announced.stamp >= held.stamp) {
+                *known = Some((announced, facts.now));
+            }
         }
     }
 
@@ -94,9 +100,8 @@ impl Sentinel {
         {
             let server = &mut self.masters.get_mut(&key).expect("master exists").server;
             let at = facts.now.plus(-i64::from(age_ms));
-            let is_later =
-                |(held, held_at): (FinalOffset, Millis)| held.replids[0] != announced.replids[0] && at > held_at;
-            if server.final_offset.is_none_or(is_later) && !announced.is_superseded(server, at) {
+            let is_later = server.final_offset.is_none_or(|(held, _)| announced.stamp > held.stamp);
+            if is_later && !announced.is_superseded(server, at) {
                 server.final_offset = Some((announced, at));
             }
         }

@@ -3,6 +3,7 @@
 //! Counterpart in C Redis: none.
 
 use redstart_coordination::sentinel::{FinalOffset, HELLO_CHANNEL};
+use redstart_os::sys::clock;
 
 use crate::Server;
 
@@ -27,7 +28,7 @@ impl Server {
 
     fn send_final_offset(&mut self, offset: Option<u64>) {
         let ids = &self.replication.ids;
-        let text = FinalOffset { replids: [ids.id, ids.second_id()], offset }.to_string();
+        let text = FinalOffset { replids: [ids.id, ids.second_id()], stamp: clock::wall_us(), offset }.to_string();
         let receivers = self.pubsub.receivers(HELLO_CHANNEL);
         for (client_ref, _) in receivers.into_iter().filter(|(_, pattern)| pattern.is_none()) {
             self.push_message(client_ref, |out| {

@@ -47,7 +47,7 @@ fn master_that_crashes_twice_before_a_sync_is_not_replaced_by_foreign_data() {
 
 /// Lets the first master announce its final offset, and blocks it as the final save does.
 fn begin_shutdown(world: &mut World) -> FinalOffset {
-    let announced = world.servers[0].final_offset();
+    let announced = world.servers[0].final_offset(world.now);
     world.publish(0, |message| message.status(&announced.to_string()));
     world.pause(0, 100);
     world.run(50);
@@ -329,12 +329,26 @@ fn later_final_offset_replaces_the_one_that_a_cut_off_sentinel_has_heard() {
 }
 
 #[test]
+fn late_copy_of_an_earlier_final_offset_does_not_replace_the_last_one() {
+    let mut world = World::formed(2, 3, 0);
+    let earlier = world.servers[0].final_offset(world.now);
+    restart(&mut world, 0);
+    world.run(3_000);
+    disconnect(&mut world, 1);
+    world.run(1_000);
+    stop_cleanly(&mut world);
+    let hello = format!("{earlier} 0 {NAME}");
+    (0..3).for_each(|sentinel| world.apply(sentinel, |core, facts| _ = core.on_hello(facts, hello.as_bytes())));
+    assert_no_failover(&mut world, "lacks writes that the master has saved");
+}
+
+#[test]
 fn master_without_a_write_since_its_start_excludes_a_replica_that_has_not_synced() {
     let mut world = with_lagging_replica(2, 0);
     world.servers[0].restores_offset = false;
     restart(&mut world, 0);
     world.run(3_000);
-    let announced = FinalOffset { offset: Some(0), ..world.servers[0].final_offset() };
+    let announced = FinalOffset { offset: Some(0), ..world.servers[0].final_offset(world.now) };
     world.publish(0, |message| message.status(&announced.to_string()));
     world.run(50);
     world.kill(0);
@@ -363,7 +377,7 @@ fn lagging_replica_replaces_a_master_that_has_withdrawn_its_final_offset() {
 #[test]
 fn final_offset_that_a_client_publishes_is_ignored() {
     let mut world = with_lagging_replica(2, 0);
-    let forged = world.servers[0].final_offset();
+    let forged = world.servers[0].final_offset(world.now);
     for text in [forged.to_string(), format!("{forged} {NAME}")] {
         world.publish(0, |message| message.bulk(text.as_bytes()));
     }

@@ -185,8 +185,8 @@ impl Server {
     }
 
     /// Returns what this master announces at a clean shutdown.
-    pub fn final_offset(&self) -> FinalOffset {
-        FinalOffset { replids: [self.replid, self.replid2], offset: Some(self.offset()) }
+    pub fn final_offset(&self, stamp: i64) -> FinalOffset {
+        FinalOffset { replids: [self.replid, self.replid2], stamp, offset: Some(self.offset()) }
     }
 
     pub fn info(&self, view: &View<'_>) -> String {
