@@ -36,6 +36,8 @@ pub struct Info {
     /// True while the server is handing over to a replica (FAILOVER).
     pub is_handing_over: bool,
     /// True for a cluster node, which Sentinel does not fail over.
+    /// The server's Unix time in microseconds, or 0.
+    pub time_us: i64,
     pub is_cluster_node: bool,
     /// The number of keys in all databases.
     pub keys: u64,
@@ -76,6 +78,7 @@ impl Default for Info {
             is_link_up: false,
             link_down_ms: 0,
             link_idle_ms: 0,
+            time_us: 0,
             is_syncing: false,
             priority: 100,
             offset: 0,
@@ -121,6 +124,7 @@ impl Info {
                 b"master_host" => host = string(),
                 b"master_port" => port = number() as u16,
                 b"master_link_status" => info.is_link_up = value == b"up",
+                b"server_time_usec" => info.time_us = number(),
                 b"master_last_io_seconds_ago" => info.link_idle_ms = number().saturating_mul(1_000),
                 b"master_link_down_since_seconds" => info.link_down_ms = number().saturating_mul(1_000),
                 b"master_sync_in_progress" => info.is_syncing = value == b"1",

@@ -59,6 +59,12 @@ fn stop_cleanly(world: &mut World) {
     world.kill(0);
 }
 
+/// Repeats an announcement as a sentinel does that has only just read it.
+fn relay_to_all(world: &mut World, announced: FinalOffset) {
+    let hello = format!("{announced} 0 {NAME}");
+    (0..3).for_each(|sentinel| world.apply(sentinel, |core, facts| core.on_hello(facts, hello.as_bytes())));
+}
+
 /// Returns a group whose first replica has missed the writes of the last second.
 fn with_lagging_replica(servers: usize, seed: u64) -> World {
     println!("REDSTART_SEED={seed}");
@@ -336,10 +342,26 @@ fn late_copy_of_an_earlier_final_offset_does_not_replace_the_last_one() {
     world.run(3_000);
     disconnect(&mut world, 1);
     world.run(1_000);
-    stop_cleanly(&mut world);
-    let hello = format!("{earlier} 0 {NAME}");
-    (0..3).for_each(|sentinel| world.apply(sentinel, |core, facts| _ = core.on_hello(facts, hello.as_bytes())));
+    begin_shutdown(&mut world);
+    world.publish(0, |message| message.status(&earlier.to_string()));
+    world.run(20);
+    world.kill(0);
+    relay_to_all(&mut world, earlier);
     assert_no_failover(&mut world, "lacks writes that the master has saved");
+}
+
+#[test]
+fn late_copy_of_an_earlier_final_offset_does_not_prevent_the_failover_after_a_crash() {
+    let mut world = World::formed(2, 3, 0);
+    let earlier = world.servers[0].final_offset(world.now);
+    for _ in 0..2 {
+        restart(&mut world, 0);
+        world.run(3_000);
+    }
+    world.kill(0);
+    world.run(20);
+    relay_to_all(&mut world, earlier);
+    assert_promoted(&mut world, 1);
 }
 
 #[test]

@@ -185,12 +185,13 @@ impl Server {
     }
 
     /// Returns what this master announces at a clean shutdown.
-    pub fn final_offset(&self, stamp: i64) -> FinalOffset {
-        FinalOffset { replids: [self.replid, self.replid2], stamp, offset: Some(self.offset()) }
+    pub fn final_offset(&self, now: i64) -> FinalOffset {
+        FinalOffset { replids: [self.replid, self.replid2], stamp: now * 1_000, offset: Some(self.offset()) }
     }
 
     pub fn info(&self, view: &View<'_>) -> String {
         let mut text = format!("# Server\r\nrun_id:{}\r\n# Replication\r\n", self.run_id);
+        text += &format!("server_time_usec:{}\r\n", view.now * 1_000);
         let offset = if self.restores_offset || self.has_synced { self.offset() } else { 1 };
         text += &format!("loading:{}\r\n", u8::from(view.now < self.loads_until));
         if self.reports_keys && !self.writes.is_empty() {
