@@ -191,7 +191,12 @@ fn copy_of_a_master_at_another_address_causes_no_failover() {
     }
     copy.start();
     wait_for_log(&copy, "Asking it to take over");
-    wait_until("the end of the requests", || copy.log().contains("No replica has taken over") || !master.is_master());
+    // The copy repeats its request ten times a second, and the replica may obey after one second.
+    wait_until("fifty requests", || {
+        let info = cluster[3].call(&["CLUSTER", "INFO"]).text();
+        let count = info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_mfstart_received:"));
+        count.is_some_and(|count| count.parse::<u32>().unwrap() >= 50) || !master.is_master()
+    });
     assert!(master.is_master() && !cluster[3].log().contains("Starting a forced failover"));
 }
 
