@@ -35,9 +35,9 @@ pub struct Info {
     pub replid2: String,
     /// True while the server is handing over to a replica (FAILOVER).
     pub is_handing_over: bool,
-    /// True for a cluster node, which Sentinel does not fail over.
     /// The server's Unix time in microseconds, or 0.
     pub time_us: i64,
+    /// True for a cluster node, which Sentinel does not fail over.
     pub is_cluster_node: bool,
     /// The number of keys in all databases.
     pub keys: u64,
