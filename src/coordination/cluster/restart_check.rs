@@ -146,8 +146,8 @@ impl Cluster {
         let first = series.map_or(facts.now, |(first, _)| first);
         self.nodes[master].request_series = Some((first, facts.now));
         let (node, max_age_ms) = (&self.nodes[master], REQUEST_MS.max(self.settings.node_timeout / 2));
-        // `is_responsive` restarts its count after each stall of this replica. One stall that lasts as long as this limit
-        // also ends the series, so an unread PONG cannot cause a takeover.
+        // `is_responsive` restarts its count after each stall of this replica, so it may never fail on a busy one. A
+        // single stall that exceeds the ping limit also ends the series.
         let is_ping_late = node.ping_sent.is_some_and(|at| facts.now.since(at) > self.ping_limit());
         node.has_replied_without_lease && node.has_run_since(facts.now.plus(-max_age_ms))
             || (is_ping_late || !self.is_responsive(facts, master)) && facts.now.since(first) > REQUEST_MS

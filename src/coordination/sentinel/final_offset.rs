@@ -52,7 +52,7 @@ impl FinalOffset {
     /// Returns true if an INFO from after the announcement, which was made at `at`, shows that the master serves again.
     fn is_superseded(&self, master: &Server, at: Millis) -> bool {
         let has_resumed = self.offset.is_none() || master.info.replid != self.replids[0].as_str();
-        // `at` is too late if the announcement was delayed. The master's clock is wrong only if it was set back.
+        // Either test suffices: `at` is too late if the announcement was delayed, and a clock can be set back.
         let is_later = master.info_at > Some(at) || master.info.time_us > self.stamp;
         has_resumed && !master.info.is_loading && is_later
     }
