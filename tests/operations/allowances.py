@@ -59,7 +59,7 @@ def compare(options: Options, sandbox: Sandbox, releases: dict[Path, Release]) -
     with ThreadPoolExecutor(options.jobs) as pool:
         results = list(pool.map(play, [Request(build, seed, releases) for build in (options, baseline) for seed in seeds]))
     new, old = Uses.of(results[: len(seeds)]), Uses.of(results[len(seeds) :])
-    print(f"Actions with an allowed loss: {old.actions} of {options.compare_with} -> {new.actions} of {options.ours}")
+    print(f"Uses of each row in {old.actions} actions of {options.compare_with} -> in {new.actions} of {options.ours}")
     worse = [row for row in Row if new.clearly_exceeds(old, row)]
     for row in Row:
         if old.by_row[row] or new.by_row[row]:
