@@ -548,6 +548,16 @@ impl<F> Journal<F> {
         self.state = State::On;
     }
 
+    /// Like [`Journal::open`], for a file whose contents may not be on the disk yet. They get an offset of their own,
+    /// which is returned. Nothing is durable until a background fsync has reached it, and a failed one needs a rewrite.
+    pub fn open_unsynced(&mut self, file: F) -> AofOffset {
+        let start = self.end_offset;
+        self.end_offset += 1;
+        self.open(file);
+        (self.base_end, self.synced) = (start, start);
+        self.end_offset()
+    }
+
     /// Enables the AOF. It is not valid until a rewrite has produced the first base file.
     pub fn switch_on(&mut self) {
         debug_assert!(self.state == State::Off && self.current.is_none());

@@ -592,6 +592,42 @@ fn old_and_new_aof_directories_are_independent_after_a_move() {
     }
 }
 
+#[test]
+fn start_fsyncs_the_writes_of_a_killed_server_and_rewrites_them_if_that_fails() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let server = start(TempDir::new(), ON);
+    server.client().call(&["SET", "key", "value"]);
+    let dir = kill(server);
+    dir.write("appendonlydir/appendonly.aof.1.incr.aof.fail", "");
+    let mut command = std::process::Command::new(&program);
+    command.args(["--bind", "127.0.0.1", "--appendonly", "yes"]);
+    let server = Server::on_port(dir, &mut command, free_port()).ok().expect("the server starts");
+    let mut client = server.client();
+    wait_until("the AOF is rewritten", || {
+        client.info("aof_rewrites") == "1" && client.info("aof_last_write_status") == "ok"
+    });
+    assert!(server.log().contains("Error syncing the AOF file"), "{}", server.log());
+    assert_eq!(client.call(&["SET", "key", "new", "GET"]), bulk("value"));
+}
+
+#[test]
+fn start_fsyncs_a_linked_incr_file_before_it_begins_a_new_one() {
+    const INCR: &str = "appendonlydir/appendonly.aof.1.incr.aof";
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let server = start(TempDir::new(), ON);
+    server.client().call(&["SET", "key", "value"]);
+    let dir = kill(server);
+    fs::hard_link(dir.join(INCR), dir.join("backup")).unwrap();
+    // The failure makes the fsync visible in the log.
+    dir.write(&format!("{INCR}.fail"), "");
+    let mut command = std::process::Command::new(&program);
+    command.args(["--bind", "127.0.0.1", "--appendonly", "yes"]);
+    let server = Server::on_port(dir, &mut command, free_port()).ok().expect("the server starts");
+    assert!(server.log().contains("1.incr.aof: Input/output error"), "{}", server.log());
+}
+
 /// A second power failure could otherwise bring back checksums that contradict the later writes.
 #[test]
 fn start_fsyncs_the_removal_of_the_checksums_of_lost_writes() {

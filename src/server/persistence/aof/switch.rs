@@ -12,13 +12,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use redstart_base::errors::reason;
-use redstart_os::sys::bio::{Bio, JobKind};
+use redstart_os::sys::bio::{Bio, Job, JobKind};
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_store::aof::Manifest;
 use redstart_store::config::Config;
 use redstart_store::rdb;
 
 use super::incr_file::{IncrFile, LoadedChecksums, remove_if_exists};
+use super::update::sync_path;
 use super::{PendingRestart, State};
 use crate::Server;
 use crate::persistence::aof::Aof;
@@ -57,7 +58,13 @@ impl Aof {
         if manifest != *self.journal.manifest() {
             self.write_manifest_now(bio, config, manifest)?;
         }
-        self.journal.open(opened);
+        if opened.size == 0 {
+            self.journal.open(opened);
+        } else {
+            // A killed server has not fsynced its last writes, and this one may never append to the file.
+            let fd = opened.descriptor().map_err(failed)?;
+            bio.submit(Job::Fsync { fd, upto: self.journal.open_unsynced(opened).0 });
+        }
         let verb = if existing.is_some() { "Opening" } else { "Creating" };
         log::info!("{verb} AOF incr file {} on server start", name.escape_ascii());
         Ok(())
@@ -81,6 +88,12 @@ impl Server {
             std::fs::metadata(self.persistence.aof.file_path(name)).map_or(true, |file| file.nlink() == 1)
         };
         let own = last.clone().filter(is_own);
+        // The linked file becomes the previous one, and no write to its successor is durable without it.
+        if let Some(linked) = last.as_ref().filter(|_| own.is_none())
+            && let Err(error) = sync_path(&self.persistence.aof.file_path(linked))
+        {
+            log::warn!("{error}");
+        }
         let unchanged = self.persistence.aof.journal.manifest().clone();
         let needs_space = own.is_none() || manifest != unchanged;
         match self.persistence.aof.open_incr(&self.bio, &self.config, manifest, own, loaded) {
