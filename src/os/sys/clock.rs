@@ -5,8 +5,8 @@
 //! nanoseconds, so each command can be timed without a clock call.
 //!
 //! Invariants: time is constant between refreshes, and the monotonic clock never goes backwards. Ticks come from the
-//! TSC only if the CPU reports it as invariant, and are nanoseconds otherwise. The monotonic clock includes time in
-//! suspend, which timeouts, leases and votes rely on.
+//! TSC only if the CPU reports it as invariant and the kernel accepts it, and are nanoseconds otherwise. The monotonic
+//! clock includes time in suspend, which timeouts, leases and votes rely on.
 //!
 //! Counterpart in C Redis: `monotonic.c`, `updateCachedTime`.
 
@@ -274,7 +274,7 @@ struct Calibration {
 
 impl Calibration {
     fn start() -> Calibration {
-        if !tsc_is_steady() {
+        if !tsc_is_steady() || !kernel_trusts_tsc() {
             return Calibration { start_ticks: 0, start_ns: 0, next_ns: u64::MAX };
         }
         let (start_ticks, start_ns) = sample_tsc_and_clock();
@@ -343,6 +343,13 @@ fn tsc_is_steady() -> bool {
 #[cfg(not(target_arch = "x86_64"))]
 fn tsc_is_steady() -> bool {
     false
+}
+
+/// Returns true if Linux offers the TSC as a clock source. It withdraws the TSC if the counters of two CPUs differ, which
+/// CPUID does not show.
+fn kernel_trusts_tsc() -> bool {
+    std::fs::read_to_string("/sys/devices/system/clocksource/clocksource0/available_clocksource")
+        .is_ok_and(|sources| sources.split_whitespace().any(|source| matches!(source, "tsc" | "tsc-early")))
 }
 
 fn read(clock: libc::clockid_t) -> libc::timespec {
