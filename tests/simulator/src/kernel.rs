@@ -117,6 +117,14 @@ pub fn block_signals(mask: u64) {
     unsafe { syscall(libc::SYS_rt_sigprocmask, &[libc::SIG_SETMASK as usize, &raw const mask as usize, 0, 8]) };
 }
 
+/// Returns the calling thread's set of blocked signals.
+pub fn blocked_signals() -> u64 {
+    let mut mask = 0;
+    // SAFETY: the kernel writes the eight bytes of `mask`.
+    unsafe { syscall(libc::SYS_rt_sigprocmask, &[libc::SIG_BLOCK as usize, 0, &raw mut mask as usize, 8]) };
+    mask
+}
+
 /// The kernel's `struct sigaction`, which differs from that of the C library.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]

@@ -75,18 +75,9 @@ extern "C" fn on_system_call(_: i32, _: *mut siginfo_t, context: *mut c_void) {
     // SAFETY: the kernel uses the first 64 bits of a `sigset_t`.
     let blocked_signals = unsafe { &mut *(&raw mut context.uc_sigmask).cast::<u64>() };
     let registers = &mut context.uc_mcontext.gregs;
-    let (pid, machine) = with_thread(|thread| (thread.pid, thread.machine));
-    let call = with_world(|world| Call {
-        number: registers[REG_RAX as usize],
-        arguments: [REG_RDI, REG_RSI, REG_RDX, REG_R10, REG_R8, REG_R9].map(|index| registers[index as usize] as usize),
-        pid,
-        machine,
-        started: world.now,
-        sequence: world.files.sequence,
-        has_waited: false,
-        was_woken: false,
-    });
-    match complete(call, blocked_signals) {
+    let arguments =
+        [REG_RDI, REG_RSI, REG_RDX, REG_R10, REG_R8, REG_R9].map(|index| registers[index as usize] as usize);
+    match complete(new_call(registers[REG_RAX as usize], arguments), blocked_signals) {
         Some(result) => registers[REG_RAX as usize] = result,
         None => registers[REG_RIP as usize] -= SYSCALL_LENGTH,
     }
@@ -95,8 +86,14 @@ extern "C" fn on_system_call(_: i32, _: *mut siginfo_t, context: *mut c_void) {
     turn::current().is_intercepting.store(1, Relaxed);
 }
 
+pub fn new_call(number: i64, arguments: [usize; 6]) -> Call {
+    let (pid, machine) = with_thread(|thread| (thread.pid, thread.machine));
+    let (started, sequence) = with_world(|world| (world.now, world.files.sequence));
+    Call { number, arguments, pid, machine, started, sequence, has_waited: false, was_woken: false }
+}
+
 /// Returns the call's result as the kernel would, or `None` if the call is to be restarted after a signal handler.
-fn complete(mut call: Call, blocked_signals: &mut u64) -> Option<i64> {
+pub fn complete(mut call: Call, blocked_signals: &mut u64) -> Option<i64> {
     loop {
         let result = match attempt(&call, blocked_signals) {
             Ok(value) => value,

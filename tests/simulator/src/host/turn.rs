@@ -153,6 +153,8 @@ pub fn leave(exiting: Exiting) {
 
 /// Ends the whole simulation with a message, after saving its files.
 pub fn fail(message: &str) -> ! {
+    // The watchdog calls this during the turn of another thread, and its own calls must not be simulated.
+    current().is_intercepting.store(0, Relaxed);
     let exported = with_world(|world| control::export(&world.files));
     if let Ok(mut errors) = OpenOptions::new().append(true).open("/proc/1/fd/2") {
         _ = writeln!(errors, "simulator: {message}");

@@ -81,6 +81,10 @@ impl Scheduler {
         !is_child && self.threads.iter().find(|it| it.pid == pid).is_some_and(|main_thread| main_thread.id == thread)
     }
 
+    pub fn has_children(&self, pid: Pid) -> bool {
+        self.processes.values().any(|process| process.parent == pid)
+    }
+
     /// Records a signal for the main thread of a process, if that is alive.
     pub fn signal(&mut self, pid: Pid, signal: i32) {
         if let Some(main_thread) = self.threads_of(pid).next() {
