@@ -38,7 +38,7 @@ fn manual_names_the_release_of_each_newer_command() {
 
 #[test]
 fn manual_says_how_each_newer_write_command_is_propagated() {
-    assert_listed("docs/reference/replication.md", "'Older replicas'", |spec| {
+    assert_listed("docs/replication.md", "'Older replicas'", |spec| {
         // XCFGSET only configures idempotent producers, which the page describes under XADD.
         spec.flags.has(WRITE) && !is_described_with_its_family(spec) && spec.name != "xcfgset"
     });
