@@ -39,7 +39,7 @@ fn shell(dir: &TempDir, server: &Server, script: &str) -> ProcessOutput {
 
 /// Returns the commands under a heading of the manual, with the variables for a flush.
 fn recipe(heading: &str) -> String {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/recover.md")).unwrap();
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/undo.md")).unwrap();
     let section = page.split_once(&format!("## {heading}\n")).unwrap().1.split_once("\n#").unwrap().0;
     let steps: Vec<&str> = section.lines().filter(|line| line.starts_with("    ")).collect();
     format!("start=last-flush end=last-flush keys='*'\n{}", steps.join("\n").replace("/var/lib/redis", "\"$DATA\""))

@@ -1,6 +1,6 @@
 //! Sends random commands of every type to two servers, undoes a mistake that only one has had, and compares them.
 //!
-//! The control server receives each later command as docs/reference/undo.md describes its replay: a pop removes the
+//! The control server receives each later command as docs/undo.md describes its replay: a pop removes the
 //! elements that it took, and a command that did nothing has no effect unless it is a removal.
 
 use std::collections::BTreeSet;
