@@ -181,7 +181,8 @@ echo
 # A server that has replaced Redis keeps the files of Redis, and would be empty with the ones above.
 if grep -qsx phase=switched "$prefix"/replace-*/state; then
     echo "Redstart has replaced Redis on this machine, and uses neither $conf nor the units."
-    echo "restart it with:  $root/scripts/redstart-replace stop, and then start; see docs/replaced-node.md"
+    echo "restart it with:  $root/scripts/redstart-replace stop, and then start"
+    echo "see 'Maintain a replaced node' in docs/replace.md"
     exit 0
 fi
 echo "start by hand:    $prefix/bin/redis-server $conf"
