@@ -1,4 +1,4 @@
-//! How a module's command uses the other masters of a cluster. See docs/internals/cluster-queries.md.
+//! How a module's command uses the other masters of a cluster. See docs/internals/search.md.
 //!
 //! The node that receives the command is its *coordinator*. The handler there sends a *step* to the masters with
 //! [`Context::ask`]. Each master runs the same handler, which finds the step in [`Context::step`] and calls

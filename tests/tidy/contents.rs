@@ -1,11 +1,18 @@
-//! Rules for the structure of the manual: the table of contents lists every page, and the pages that an administrator
-//! reads from start to end stay short. Words are counted as `wc -w` counts them.
+//! Rules for the structure of the manual: the table of contents lists every page, and the steps at the top of a task's page
+//! stay short. Words are counted as `wc -w` counts them.
 
 use crate::source::{Finding, Source};
 
 const CONTENTS: &str = "docs/README.md";
 /// The parts of the table of contents that describe tasks.
 const TASK_PARTS: &[&str] = &["Start", "Operating"];
+/// The steps of a page end at this heading.
+const RULES: &str = "\n## Rules and limits\n";
+
+/// Returns the part of a page before its rules, or the whole page if it has none.
+pub fn steps(page: &str) -> &str {
+    page.split_once(RULES).map_or(page, |(steps, _)| steps)
+}
 
 /// Returns the pages under `docs/` that the table of contents lacks.
 pub fn unlisted(pages: &[Source]) -> Vec<Finding> {
@@ -15,22 +22,21 @@ pub fn unlisted(pages: &[Source]) -> Vec<Finding> {
     missing.map(|page| page.finding(1, format!("the page has no row in {CONTENTS}"))).collect()
 }
 
-/// Returns the pages that exceed their word limit.
+/// Returns the pages whose steps exceed their word limit.
 pub fn too_long(pages: &[Source]) -> Vec<Finding> {
     let contents = contents(pages);
     let mut findings = Vec::new();
     for page in pages {
-        let words = page.text.split_whitespace().count();
+        let words = steps(&page.text).split_whitespace().count();
         let is_task = part_of(page, contents).is_some_and(|part| TASK_PARTS.contains(&part));
         let limit = match page.path.as_str() {
             "README.md" => 700,
-            "docs/concepts.md" => 2000,
             "docs/production.md" => 1900,
             _ if is_task => 1500,
             _ => continue,
         };
         if words > limit {
-            findings.push(page.finding(1, format!("{words} words exceed {limit}; move detail to docs/reference/")));
+            findings.push(page.finding(1, format!("the steps have {words} words, and may have {limit}")));
         }
     }
     findings
@@ -73,6 +79,13 @@ mod tests {
     #[test]
     fn long_task_page_is_found() {
         assert_eq!(paths(too_long(&manual(&[1500, 1501]))), ["docs/1.md"]);
+    }
+
+    #[test]
+    fn rules_do_not_count_as_steps() {
+        let mut pages = manual(&[1500, 1501]);
+        pages[1..=2].iter_mut().for_each(|page| page.text += &format!("{RULES}{}", "word ".repeat(5000)));
+        assert_eq!(paths(too_long(&pages)), ["docs/1.md"]);
     }
 
     #[test]

@@ -134,7 +134,8 @@ fn chinese_pages_have_the_same_commands_as_the_english_ones() {
     for page in docs::read_all(root) {
         let Some(original) = docs::original_of(&page.path) else { continue };
         let english = std::fs::read_to_string(root.join(&original)).unwrap();
-        assert_eq!(docs::commands(&page.text), docs::commands(&english), "{} differs from {original}", page.path);
+        let expected = docs::commands(contents::steps(&english));
+        assert_eq!(docs::commands(&page.text), expected, "{} differs from {original}", page.path);
         count += 1;
     }
     assert!(count >= 2, "the walk does not find the Chinese pages");

@@ -117,7 +117,7 @@ Redis 7.0 has neither Valkey's `commandlog-*` aliases for the slow log, nor thes
 ## Comment out what Redis 7.0 lacks
 
 This command comments out the directives of the last two lists, and keeps a dated copy of the file. It is one step of a
-[rollback](rollback.md#2-clean-up-the-configuration).
+[rollback](upgrade.md#2-clean-up-the-configuration).
 
 {command}
 "

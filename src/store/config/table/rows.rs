@@ -222,7 +222,7 @@ directives! {
 
     "Access control" {
         /// The password of the default user,
-        /// [unless ACL rules give it others](reference/security.md#requirepass-and-the-default-user).
+        /// [unless ACL rules give it others](security.md#requirepass-and-the-default-user).
         requirepass: Vec<u8> = Vec::new() => secret("requirepass");
         /// The file that defines the ACL users, instead of `user` lines.
         aclfile: String = String::new() => text("aclfile").immutable();
@@ -254,7 +254,7 @@ directives! {
         /// The limit for all client buffers together, as a size or as a percentage of `maxmemory` (0: none).
         // A percentage is stored as a negative number; see `maxmemory_clients_bytes`.
         maxmemory_clients: i64 = 0 => number("maxmemory-clients", -100, i64::MAX, MemoryOrPercent);
-        /// Lets [unread output](reference/memory.md#clients-that-read-late) exceed `maxmemory` by a quarter; beyond
+        /// Lets [unread output](memory.md#clients-that-read-late) exceed `maxmemory` by a quarter; beyond
         /// that, suspends growing pipelines, closes a stalled client if its pipeline is suspended or no key is left to
         /// evict, and closes lagging subscribers (beyond a half if the server does not evict keys).
         maxmemory_close_unread_clients: bool = true => yes_no("maxmemory-close-unread-clients").origin(Redstart);
@@ -520,12 +520,12 @@ directives! {
             => number("cluster-ping-interval", 0, i64::MAX).flags(Flags::HIDDEN).origin(Redis8AndValkey);
         /// The port of the cluster bus (0: the client port plus 10000).
         cluster_port: u16 = 0 => number("cluster-port", 0, 65535).immutable();
-        /// One or two [shared secrets](cluster-secret.md) that authenticate and encrypt the cluster bus.
+        /// One or two [shared secrets](security.md#cluster-secret) that authenticate and encrypt the cluster bus.
         cluster_secret: Vec<String> = Vec::new()
             => custom("cluster-secret", special::CLUSTER_SECRET)
                 .flags(Flags::MULTI_ARG).flags(Flags::SENSITIVE).origin(Redstart);
         /// Refuses plain links on the cluster bus always (`yes`, which needs `cluster-secret` or `tls-cluster`), never
-        /// (`no`), or [once all nodes have proved the password](cluster-secret.md) (`auto`).
+        /// (`no`), or [once all nodes have proved the password](security.md#protect-the-cluster-bus) (`auto`).
         cluster_bus_port_protected_mode: BusProtection = BusProtection::Auto
             => choice("cluster-bus-port-protected-mode").origin(Redis8);
         /// The address that the node announces to nodes and clients, for example behind NAT.
@@ -539,7 +539,7 @@ directives! {
         cluster_announce_tls_port: u16 = 0 => number("cluster-announce-tls-port", 0, 65535);
         /// The bus port that the node announces (0: the one that it listens on).
         cluster_announce_bus_port: u16 = 0 => number("cluster-announce-bus-port", 0, 65535);
-        /// The IPv4 address for clients, if they need [another one than the nodes](cluster.md#directives).
+        /// The IPv4 address for clients, if they need [another one than the nodes](cluster.md#addresses).
         cluster_announce_client_ipv4: String = String::new()
             => text("cluster-announce-client-ipv4").check(checks::optional_ipv4).origin(Valkey);
         /// The IPv6 address for clients, if they need another one than the nodes.
@@ -563,7 +563,7 @@ directives! {
         cluster_migration_barrier: u32 = 1 => number("cluster-migration-barrier", 0, i32::MAX);
         /// Lets a replica move to a master without replicas, and a master that loses its last slot become a replica.
         cluster_allow_replica_migration: bool = true => yes_no("cluster-allow-replica-migration");
-        /// The nodes that [vote on a failover](voters.md): `auto`, `masters`, or an odd number of node IDs.
+        /// The nodes that [vote on a failover](cluster.md#voters-and-quorum): `auto`, `masters`, or an odd number of node IDs.
         cluster_voters: ClusterVoters = ClusterVoters::Auto
             => custom("cluster-voters", special::CLUSTER_VOTERS).flags(Flags::MULTI_ARG).origin(Redstart);
         /// With `no`, the cluster serves the available slots while other slots are down.
