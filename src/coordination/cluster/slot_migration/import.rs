@@ -55,8 +55,11 @@ impl Cluster {
                 job.enter(facts, State::Preparing);
             }
             Some(_) => return Err("Slot is already being imported on the target by a different migration".to_owned()),
-            None => self.add_job(Job::new(facts, name, Some(source), slots, State::Preparing)),
+            None => self.add_job(Job::new(facts, name, Some(source), slots.clone(), State::Preparing)),
         }
+        // The import replaces any keys that this node's snapshot had in these slots. A later decision about those keys
+        // would delete the imported ones, or mark the slots as importing.
+        self.data.moved_slots.subtract(&slots);
         Ok(())
     }
 

@@ -5,6 +5,7 @@
 
 use redstart_base::ids::RunId;
 use redstart_coordination::cluster::SlotSet;
+use redstart_coordination::cluster::data::LoadedFiles;
 use redstart_coordination::cluster::manual_failover::FailoverMode;
 use redstart_coordination::cluster::slot_migration::{Outcome, State};
 
@@ -251,6 +252,26 @@ fn start_export(driver: &mut Driver, index: usize, [source, target]: [usize; 2])
     let (name, id) = (RunId::random(&mut driver.world.rng), driver.world.id(target));
     let slots = [tracked_slot(index)].into_iter().collect();
     driver.world.apply(source, |core, facts| core.start_export(facts, name, id, slots)).unwrap();
+}
+
+/// The target has restarted from a snapshot of the time when it owned the slot, and has not yet heard from the owner.
+#[test]
+fn slot_migration_ends_the_decision_about_the_old_keys_of_its_target() {
+    for is_importing in [false, true] {
+        let mut world = World::formed(3, 0, 1);
+        let (slot, name, source) = (tracked_slot(0), RunId::random(&mut world.rng), world.id(2));
+        let slots: SlotSet = [slot].into_iter().collect();
+        world.apply(0, |core, facts| {
+            core.describe_files(LoadedFiles::default(), slots.clone());
+            if is_importing {
+                core.start_import(facts, name, source, slots).unwrap();
+            }
+        });
+        world.run(500);
+        let target = &world.nodes[0];
+        let has_decided = target.dropped.has(slot) || target.core.owners().importing.contains_key(&slot);
+        assert_eq!(has_decided, !is_importing);
+    }
 }
 
 /// A source takes a new epoch for its own import. That epoch must not override the claim of its target.
