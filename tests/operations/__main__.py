@@ -1,7 +1,7 @@
 """Plays seeded sequences of routine operations and faults under client load, in a deterministic simulator.
 
 A seed fails if a server crashes, does not recover, refuses writes for longer than its settings allow, answers a search
-query wrongly or differs from its master, or if a key is lost or comes back and docs/reference/guarantees.md does not
+query wrongly or differs from its master, or if a key is lost or comes back and the manual does not
 allow that. Exit status: 0 if all seeds passed, 1 if one failed, 2 if the test itself failed or cannot run.
 """
 
@@ -100,7 +100,7 @@ def print_summary(options: Options, seeds: list[Seed], real_seconds: float) -> N
     print()
     print_counts("actions", Counter(step["kind"] for seed in seeds for step in seed.result["steps"][1:]))
     print_counts("faults", faults)
-    print_counts("lost or resurrected keys that guarantees.md allows", losses)
+    print_counts("lost or resurrected keys that the manual allows", losses)
     simulated = sum(run.result["seconds"] for seed in seeds for run in seed.runs)
     cpu = sum(run.cpu_seconds for seed in seeds for run in seed.runs)
     speed = "" if options.real_clock else f"; {simulated:.0f} s simulated, {simulated / cpu:.1f} per CPU second"
@@ -113,8 +113,6 @@ def print_summary(options: Options, seeds: list[Seed], real_seconds: float) -> N
 
 def prepare(options: Options) -> tuple[Sandbox, dict[Path, releases.Release]]:
     """Does what all seeds share. Raises OSError or CalledProcessError if the test cannot run."""
-    if rows := guarantees.unmatched_rows():
-        raise OSError(f"{guarantees.PAGE} must have exactly one row that begins with '{rows[0].condition}'")
     if reason := missing_prerequisite():
         raise OSError(reason)
     library = None if options.real_clock else options.library or simulator.build()

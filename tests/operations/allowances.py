@@ -1,4 +1,4 @@
-"""Plays the same seeds of random faults on two builds, and compares how often each row of guarantees.md allows a loss.
+"""Plays the same seeds of random faults on two builds, and compares how often each row of the manual allows a loss.
 
 A regression can stay within what the verdict allows, for example if a failover is more often late.
 """

@@ -4,7 +4,7 @@ import random
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Literal
@@ -26,7 +26,7 @@ from .promises import Promise
 from .resp import ReplyError
 from .scenario import Deployment
 from .sentinel_config import MASTER_NAME
-from .waiting import run_together
+from .waiting import Stuck, run_together
 
 Command = Literal["BGREWRITEAOF", "BGSAVE", "CONFIG REWRITE", "FAILOVER", "SENTINEL RESET"]
 
@@ -189,9 +189,21 @@ class Episode:
                     lasting.enter_context(self._injector.active(failure))
                 else:
                     self._hold(failure)
-                fsyncs = FSYNCS_PER_RECOVERY + FSYNCS_PER_DISK_SYNC * (DISK_SYNC in self._fleet.features.directives)
-                self._experiment.await_stable_service(fsyncs * fsync_seconds)
+                self._await_service_on_slow_disks(fsync_seconds)
             self._experiment.await_stable_service()
+
+    def _await_service_on_slow_disks(self, fsync_seconds: float) -> None:
+        promise = self._settings.promise
+        fsyncs = FSYNCS_PER_RECOVERY + FSYNCS_PER_DISK_SYNC * (DISK_SYNC in self._fleet.features.directives)
+        if promise.has_durable_writes and self._disk_waiters:
+            # Writes wait for the restart and the full sync of a member. The AOF keeps its disk busy, so each of those fsyncs
+            # first waits for a running one.
+            fsync_seconds *= 2
+        # If each write of nodes.conf blocks a node for longer than the timeout, the members can keep suspecting each other.
+        # The manual then promises writes only after the disks have recovered.
+        blocks_nodes = promise.is_cluster and "close" in self._disk_waiters and fsync_seconds > promise.timeout
+        with suppress(Stuck) if promise.has_durable_writes and blocks_nodes else nullcontext():
+            self._experiment.await_stable_service(fsyncs * fsync_seconds)
 
     def fail_beside_a_very_slow_disk(self) -> None:
         """A master stays away while one other machine needs many seconds for an fsync. Writes must resume, at the latest
@@ -334,7 +346,7 @@ class Episode:
     def _fault(self, kind: Kind, node: Node) -> Fault:
         promise = self._settings.promise
         if kind in DATA_LOSING_KINDS and promise.has_durable_writes and promise.durability != "always":
-            # If several members lose writes, guarantees.md lets their group wait for an administrator.
+            # If several members lose writes, the manual lets their group wait for an administrator.
             kind, node = Kind.POWER_CUT if kind in POWER_KINDS else kind, self._focus
         if kind is Kind.TOTAL_POWER_CUT:
             return Fault(kind, self._nodes)

@@ -27,7 +27,7 @@ class Step(TypedDict):
     title: str
     figures: str
     findings: list[str]
-    # The names of the rows of guarantees.md that have allowed a loss.
+    # The names of the rows of the manual that have allowed a loss.
     allowed_rows: list[str]
 
 
@@ -39,7 +39,7 @@ class Result(TypedDict):
     seconds: float
     trace: str
     faults: dict[str, int]
-    # The number of lost or resurrected keys that each row of guarantees.md has allowed.
+    # The number of lost or resurrected keys that each row of the manual has allowed.
     allowed_losses: dict[str, int]
     # The results of a scene, by the names of their `Measure`.
     measures: dict[str, float]

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from . import logs, simulator
 from .faults import Injector
+from .forgotten_promotion import shard_awaits_administrator
 from .guarantees import AllowedDamage, Row
 from .interventions import Intervention, SlotMove
 from .ledger import Ledger, ShardLedger
@@ -174,6 +175,10 @@ class Experiment:
         stopped = [shard for shard in self.ledger.shards if shard.marks[-1].acknowledged < start + limit]
         if stopped and all(group_awaits_administrator(self._promise, self.injector.history, shard) for shard in stopped):
             raise AllowedDamage(Row.GROUP_LOSES_WRITE)
+        self.injector.history.elections = logs.elections(self.nodes, self._began)
+        # A shard without a master can stop the whole cluster.
+        if any(shard_awaits_administrator(self.injector.history, shard.nodes) for shard in stopped):
+            raise AllowedDamage(Row.CLUSTER_FORGOTTEN_PROMOTION)
         raise Stuck(f"writes have not resumed for good within {limit:.0f} s. {self.ledger.last_error}")
 
     def await_calm(self) -> None:

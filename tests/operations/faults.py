@@ -163,7 +163,7 @@ class Injector:
         node.reap()
 
     def _explain_exit(self, node: Node, status: int) -> None:
-        """A server may give up, with status 1, only if it cannot write to its disk, or as guarantees.md says."""
+        """A server may give up, with status 1, only if it cannot write to its disk, or as the manual says."""
         self._fleet.log(f"{node} has exited with status {status}")
         now, log = time.monotonic(), node.log_since_start()
         has_hole = any(it.reveals_failed_fsync for it in self.history.exits_of(node, 0, now))

@@ -1,9 +1,9 @@
-"""The rows of docs/reference/guarantees.md that allow a loss in a test."""
+"""The rows in the manual's sections "What can be lost" that allow a loss in a test."""
 
 from enum import Enum
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parent.parent.parent / "docs/reference/guarantees.md"
+MANUAL = Path(__file__).resolve().parent.parent.parent / "docs"
 
 
 class Reason(Enum):
@@ -44,6 +44,7 @@ class Row(Enum):
     CLUSTER_MIXED_ELECTION = (Reason.UNAVOIDABLE, "An elected replica crashes or is cut off before it announces itself")
     CLUSTER_FORCED_FAILOVER = (Reason.ASKED_FOR, "You run `CLUSTER FAILOVER FORCE` or `TAKEOVER`")
     CLUSTER_HIDDEN_FAILOVER = (Reason.THREE_FAILURES, "Only the masters vote, and a third master has failed over")
+    CLUSTER_FORGOTTEN_PROMOTION = (Reason.THREE_FAILURES, "The winner of an election crashes before it has stored its role")
     CLUSTER_MIGRATE_INTERRUPTED = (Reason.UNAVOIDABLE, "`MIGRATE` fails after the target has stored a key")
 
     def __init__(self, reason: Reason, condition: str) -> None:
@@ -63,6 +64,7 @@ class AllowedDamage(Exception):
 
 
 def unmatched_rows() -> list[Row]:
-    """Returns the members that match no row of the page, or several."""
-    lines = PAGE.read_text().splitlines()
+    """Returns the members that match no row of the manual, or several."""
+    sections = (page.read_text().partition("\n## What can be lost\n")[2] for page in MANUAL.glob("*.md"))
+    lines = "".join(sections).splitlines()
     return [row for row in Row if sum(line.startswith(f"| {row.condition}") for line in lines) != 1]

@@ -114,6 +114,13 @@ class Vote(NamedTuple):
     is_settled: bool = False
 
 
+class Election(NamedTuple):
+    """An election that a cluster replica has won."""
+
+    time: float
+    winner: Node
+
+
 class Handover(NamedTuple):
     """A planned failover in which the replica has reported that it has all writes of the paused master."""
 
@@ -161,6 +168,7 @@ class History:
     faults: list[Fault] = field(default_factory=list)
     exits: list[Exit] = field(default_factory=list)
     votes: list[Vote] = field(default_factory=list)
+    elections: list[Election] = field(default_factory=list)
     handovers: list[Handover] = field(default_factory=list)
     planned_promotions: list[PlannedPromotion] = field(default_factory=list)
     imports: list[Import] = field(default_factory=list)

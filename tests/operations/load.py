@@ -80,7 +80,7 @@ LossJudge = Callable[[str, Write], Row | None]
 
 @dataclass
 class Risk:
-    """A period in which a row of guarantees.md allows the loss of what a server acknowledges."""
+    """A period in which a row of the manual allows the loss of what a server acknowledges."""
 
     row: Row
     # None stands for all servers, or all writers.

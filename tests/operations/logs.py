@@ -5,7 +5,7 @@ import re
 import time
 from collections.abc import Iterator, Sequence
 
-from .history import Handover, PlannedPromotion, Sync, Vote
+from .history import Election, Handover, PlannedPromotion, Sync, Vote
 from .nodes import CLOCK_OFFSET_LINE, Node
 
 TIME = re.compile(r"\d+:\w (\d\d \w{3} \d{4} \d\d:\d\d:\d\d)\.(\d{3}) ")
@@ -36,6 +36,10 @@ def votes(nodes: Sequence[Node], since: float) -> list[Vote]:
         for moment, (candidate, epoch) in _find(node, VOTE, since):
             found.append(Vote(moment, node, candidate, int(epoch), any(switch > moment for switch in switches)))
     return found
+
+
+def elections(nodes: Sequence[Node], since: float) -> list[Election]:
+    return [Election(moment, node) for node in nodes for moment, _ in _find(node, "Failover election won", since)]
 
 
 def handovers(shard: Sequence[Node], since: float) -> list[Handover]:

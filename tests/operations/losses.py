@@ -1,4 +1,4 @@
-"""Decides whether a row of guarantees.md allows the loss of a write under random faults.
+"""Decides whether a row of the manual allows the loss of a write under random faults.
 
 A write is lost when a master that lacks it goes on to serve. That is allowed in three cases only: the server was promoted
 before it could receive the write, it has restarted and its disk had not received the write, or it had accepted the write on

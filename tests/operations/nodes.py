@@ -90,6 +90,8 @@ class Node:
         self.overrides: dict[str, str] = {}
         # The files that the server need not fsync, such as those of an earlier process. The simulator has no writeback.
         self.excused_files: set[tuple[str, int]] = set()
+        # The last start has found a record of the AOF's replication offset.
+        self.had_position_file = False
         self._fleet = fleet
         self._disks = 1
         self._pid_file = fleet.directory / f"{self.name}.pid" if fleet.features.daemonize else None
@@ -163,6 +165,8 @@ class Node:
         self._fleet.log(f"start {self} at {self.address}{release}")
         self.disk.data.mkdir(exist_ok=True)
         self.excused_files = self.disk.unsynced_files()
+        position = self.disk.data / "nodes.conf.position"
+        self.had_position_file = position.exists() and bool(position.read_bytes().strip(b"\0"))
         host = self.address.host
         # Redis takes only 127.0.0.1 for loopback in protected mode.
         network = {"bind": host, "bind-source-addr": host, "port": str(PORT), "protected-mode": "no"}
