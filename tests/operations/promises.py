@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from .history import DISK_KINDS, POWER_KINDS, History, Kind
+from .history import DISK_KINDS, POWER_KINDS, Exit, History, Kind
 from .ledger import Receipt, ShardLedger
 from .nodes import Node
 
@@ -48,7 +48,7 @@ def broken_promises(promise: Promise, history: History, shards: Sequence[ShardLe
         yield from _writes_without_default_lease(promise, history, shard)
         yield from _imports_without_replica(history, shard)
         if promise.durability == "snapshots":
-            yield from _shutdowns_without_snapshot(history, shard)
+            yield from _shutdowns_without_snapshot(promise, history, shard)
     yield from _second_votes(history)
 
 
@@ -121,7 +121,7 @@ def _writes_without_default_lease(promise: Promise, history: History, shard: Sha
                 yield f"{mark.server} acknowledged {mark}, although its lease had expired"
 
 
-def _shutdowns_without_snapshot(history: History, shard: ShardLedger) -> Iterator[str]:
+def _shutdowns_without_snapshot(promise: Promise, history: History, shard: ShardLedger) -> Iterator[str]:
     for ending in history.exits:
         # A server that is still loading stops without a snapshot.
         observations = shard.observations.get(ending.node, ())
@@ -131,8 +131,17 @@ def _shutdowns_without_snapshot(history: History, shard: ShardLedger) -> Iterato
             errors = history.faults_of(ending.node, [Kind.FAILING_FSYNC], stop.start, ending.time)
             has_failed = any(it.covers(stop.start, ending.time) for it in errors)
             is_first_exit = history.exits_of(ending.node, ending.time - 1, ending.time) == [ending]
-            if ending.kind is Kind.STOP and was_serving and is_first_exit and has_failed:
+            needs_snapshot = promise.is_cluster or not _is_unchanged_since_crash(history, shard, ending)
+            if ending.kind is Kind.STOP and was_serving and is_first_exit and has_failed and needs_snapshot:
                 yield f"{ending.node} exited with status 0, although its disk could not store a snapshot"
+
+
+def _is_unchanged_since_crash(history: History, shard: ShardLedger, ending: Exit) -> bool:
+    """Such a master keeps the snapshot that it has loaded, because a new one would look recent beside its replicas."""
+    earlier = [it for it in history.exits_of(ending.node, 0, ending.time) if it is not ending]
+    if not earlier or earlier[-1].kind not in (Kind.KILL, Kind.POWER_CUT) or shard.has_only_been_replica(ending.node):
+        return False
+    return not any(mark.server is ending.node and earlier[-1].time < mark.sent <= ending.time for mark in shard.marks)
 
 
 def _second_votes(history: History) -> Iterator[str]:

@@ -179,6 +179,14 @@ pub(super) fn claim(snapshot: &Path, relation: Relation) -> Option<File> {
     write(snapshot, &[entry]).ok()
 }
 
+/// Like [`claim`], but the entry survives a power failure.
+pub(super) fn claim_durably(snapshot: &Path, relation: Relation) {
+    let Some(file) = claim(snapshot, relation) else { return };
+    if let Err(error) = fsync::data(&file).and_then(|()| files::fsync_dir(files::parent_dir(snapshot))) {
+        log::warn!("Can't write {}: {}.", origin_path(snapshot).display(), reason(&error));
+    }
+}
+
 /// Makes the next save keep the snapshot, because it may have data that the server has not loaded.
 pub(super) fn disown(snapshot: &Path) {
     let _ = fs::remove_file(origin_path(snapshot));

@@ -244,7 +244,8 @@ impl Server {
             SnapshotFacts::Own { relation, .. } => relation,
             _ => Relation::Unrelated,
         };
-        origin::claim(snapshot, relation);
+        // A restored snapshot prevails over the replicas only once. After a crash, they have the newer data.
+        origin::claim_durably(snapshot, relation);
         let Some(files) = facts.aof else { return };
         if files.is_enabled_by_command {
             aof.remove_marker(config);

@@ -6,7 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, program, status, wait_until};
+use crate::fixtures::disk::server_with_controlled_fsync;
+use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, free_port, program, status, wait_until};
 use crate::persistence::aof::{kill, start};
 use crate::persistence::aof_history::send;
 use crate::persistence::disk_errors::SmallDisk;
@@ -233,6 +234,25 @@ fn snapshot_that_is_restored_with_its_origin_file_is_kept() {
     restore_snapshot(&old, &dir);
     fs::copy(old.join("dump.rdb.origin"), dir.join("dump.rdb.origin")).unwrap();
     assert_eq!(keys_of_copy(&stop(start(dir, YES)).join(KEPT_SNAPSHOT)), "restored");
+}
+
+/// Without the record, a start after a power cut would count as another restore, and erase the replicas' newer data.
+#[test]
+fn start_fsyncs_its_record_of_a_restored_snapshot_once() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let mut dir = TempDir::new();
+    restore_snapshot(&backup("SET restored 1"), &dir);
+    // The failure makes the fsync visible in the log.
+    dir.write("dump.rdb.origin.fail", "");
+    for is_restored in [true, false] {
+        dir.write("stdout", "");
+        let mut command = Command::new(&program);
+        command.args(["--bind", "127.0.0.1"]);
+        let server = Server::on_port(dir, &mut command, free_port()).ok().expect("the server starts");
+        assert_eq!(server.log().contains(".origin: Input/output error"), is_restored, "{}", server.log());
+        dir = kill(server);
+    }
 }
 
 #[test]
