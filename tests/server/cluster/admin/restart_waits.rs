@@ -37,6 +37,19 @@ fn crashed_master_waits_for_a_stalled_replica_even_if_it_is_restarted_meanwhile(
     cluster.assert_key_kept("{b}");
 }
 
+/// A resharding tool would otherwise move only the snapshot's keys, and then assign the slot to its target.
+#[test]
+fn waiting_master_does_not_list_the_keys_of_its_slots() {
+    let mut cluster = shard_with_old_snapshot(LONG_TIMEOUT);
+    cluster[1].signal(Signal::SIGSTOP);
+    cluster[0].kill();
+    cluster[0].start();
+    assert!(is_error(&cluster[0].run("CLUSTER GETKEYSINSLOT 3300 10"), "CLUSTERDOWN"));
+    cluster[1].signal(Signal::SIGCONT);
+    cluster.wait("the replica takes over", || cluster[1].is_master());
+    assert_eq!(cluster[1].run("CLUSTER GETKEYSINSLOT 3300 10").list(), [bulk("{b}")]);
+}
+
 #[test]
 fn master_with_an_old_snapshot_serves_if_its_replica_does_not_answer() {
     let mut cluster = shard_with_old_snapshot(SHORT_TIMEOUT);
