@@ -265,8 +265,9 @@ fn keys_in_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let (slot, count) = (call.args.int(2)?, call.args.int(3)?);
     let slot = u64::try_from(slot).ok().and_then(Slot::new).ok_or_else(invalid)?;
     let count = usize::try_from(count).map_err(|_| invalid())?;
-    // A resharding tool would take the slot for empty and assign it to the target, while a replica still has its keys.
-    if srv.cluster.as_ref().is_some_and(|node| node.core.may_have_old_data() && node.core.owners().is_own(slot)) {
+    // A resharding tool would take the slot for empty and end its move, while a replica still has its keys.
+    let is_served = |core: &Cluster| core.owners().is_own(slot) || core.owners().importing.contains_key(&slot);
+    if srv.cluster.as_ref().is_some_and(|node| node.core.may_have_old_data() && is_served(&node.core)) {
         return Err(CmdError::Fixed("CLUSTERDOWN This master has restarted, and a replica may have newer keys"));
     }
     let keys = srv.some_keys_in_slot(call.db(), slot, count);

@@ -461,6 +461,32 @@ impl Server {
             node.next_tick_us = node.next_tick_us.min(self.clock.mono_us() + REVALIDATION_TICK_US);
             return false;
         }
+        self.drop_write_replies();
+        true
+    }
+
+    /// Like `check_lease_before_replies`, for the replies to other clients while a script runs. The deadline stays, because
+    /// the script's own reply needs it.
+    pub(crate) fn check_lease_during_script(&mut self) -> bool {
+        let Some(until) = self.cluster.as_ref().map(|node| node.writes_leased_until) else {
+            self.hold_writers_during_script();
+            return true;
+        };
+        let may_reply = self.check_lease_before_replies();
+        self.cluster.iter_mut().for_each(|node| node.writes_leased_until = until);
+        may_reply
+    }
+
+    /// Like `check_lease_before_replies`, for a shutdown, which cannot wait for a renewal.
+    pub(crate) fn check_lease_before_exit(&mut self) {
+        self.replication.schedule_replica_writes(&mut self.clients);
+        if !self.check_lease_before_replies() {
+            self.drop_write_replies();
+        }
+    }
+
+    fn drop_write_replies(&mut self) {
+        let Some(node) = &mut self.cluster else { return };
         node.writes_leased_until = None;
         let writers = std::mem::take(&mut node.writers);
         for writer in &writers {
@@ -473,7 +499,6 @@ impl Server {
              connections with unacknowledged writes; those writes may be lost.",
             writers.len()
         );
-        true
     }
 
     /// Records that this client has a pending reply to a write, which may be sent only while this master's write lease

@@ -320,6 +320,8 @@ impl Server {
         if by_client {
             self.persistence.reject_during_initial_aof(options)?;
         }
+        // The replies of this event loop iteration are sent at the exit. A stall may have let another server take over.
+        self.check_lease_before_exit();
         let keeps_data = self.config.appendonly || self.saves_snapshot_at_shutdown(options);
         // Notify the cluster state machine of the shutdown first. The final save may take so long that this master's
         // write lease expires.

@@ -525,8 +525,9 @@ impl Server {
         // Send the replication stream first, so that replicas are sent a write before it is acknowledged.
         self.replication.schedule_replica_writes(&mut self.clients);
         self.write_to_replicas();
-        self.hold_writers_during_script();
-        self.write_replies();
+        if self.check_lease_during_script() {
+            self.write_replies();
+        }
         self.clients.disconnect_closing(&mut self.net);
         self.exec.set_flag(SlowPathFlags::BUSY, false);
         self.clock.thaw(frozen);

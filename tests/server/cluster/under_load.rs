@@ -447,6 +447,32 @@ fn master_that_stalls_for_most_of_the_node_timeout_keeps_its_clients() {
     assert_eq!(waits.reply().list().len(), 2);
 }
 
+/// A shutdown and a busy script both send the pending replies before the event loop iteration ends.
+#[test]
+#[ignore = "slow"]
+fn master_that_is_replaced_after_a_write_does_not_acknowledge_it_in_a_shutdown_or_a_script() {
+    for request in [&["SHUTDOWN", "NOSAVE", "NOW"][..], &["EVAL", "while true do end", "0"]] {
+        let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
+        let (master, key) = (&cluster[0], format!("{{{}}}", cluster.tag_of(0)));
+        master.call_ok(&["CONFIG", "SET", "busy-reply-threshold", "10"]);
+        let mut clients = [master.client(), master.client()];
+        clients.iter_mut().for_each(|client| assert_eq!(client.call(&["PING"]), status("PONG")));
+        let [mut writer, mut other] = clients;
+        // The master reads both connections in one iteration.
+        master.signal(Signal::SIGSTOP);
+        writer.send(&["SET", &key, "v"]);
+        other.send(&["DEBUG", "SLEEP", "5"]);
+        other.send(request);
+        master.signal(Signal::SIGCONT);
+        wait_until("the master to be silent", || cluster[1].call(&["CLUSTER", "NODES"]).text().contains("fail"));
+        master.signal(Signal::SIGSTOP);
+        wait_until("the replica to take over", || cluster[3].is_master() && cluster[3].is_healthy());
+        master.signal(Signal::SIGCONT);
+        let is_kept = cluster[3].call(&["EXISTS", &key]) == Reply::Int(1);
+        assert!(is_kept || writer.try_reply().ok() != Some(status("OK")), "{request:?}");
+    }
+}
+
 /// Each of these commands runs longer than the node timeout.
 #[test]
 #[ignore = "slow"]

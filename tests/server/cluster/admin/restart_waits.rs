@@ -40,14 +40,19 @@ fn crashed_master_waits_for_a_stalled_replica_even_if_it_is_restarted_meanwhile(
 /// A resharding tool would otherwise move only the snapshot's keys, and then assign the slot to its target.
 #[test]
 fn waiting_master_does_not_list_the_keys_of_its_slots() {
-    let mut cluster = shard_with_old_snapshot(LONG_TIMEOUT);
-    cluster[1].signal(Signal::SIGSTOP);
+    let mut cluster = form(2, 1, LONG_TIMEOUT);
+    cluster.wait("the first write", || cluster[0].run("SET {b} v") == status("OK"));
+    cluster[0].ok(&format!("CLUSTER SETSLOT 16000 IMPORTING {}", cluster[1].id()));
+    cluster[0].ok("CLUSTER SAVECONFIG");
+    cluster.wait_replicated(0, 2);
+    cluster[2].signal(Signal::SIGSTOP);
     cluster[0].kill();
     cluster[0].start();
-    assert!(is_error(&cluster[0].run("CLUSTER GETKEYSINSLOT 3300 10"), "CLUSTERDOWN"));
-    cluster[1].signal(Signal::SIGCONT);
-    cluster.wait("the replica takes over", || cluster[1].is_master());
-    assert_eq!(cluster[1].run("CLUSTER GETKEYSINSLOT 3300 10").list(), [bulk("{b}")]);
+    let is_refused = |slot| is_error(&cluster[0].run(&format!("CLUSTER GETKEYSINSLOT {slot} 10")), "CLUSTERDOWN");
+    assert_eq!([3300, 16000, 16001].map(is_refused), [true, true, false]);
+    cluster[2].signal(Signal::SIGCONT);
+    cluster.wait("the replica takes over", || cluster[2].is_master());
+    assert_eq!(cluster[2].run("CLUSTER GETKEYSINSLOT 3300 10").list(), [bulk("{b}")]);
 }
 
 #[test]
