@@ -4,7 +4,7 @@ import random
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Literal
@@ -12,6 +12,7 @@ from typing import Literal
 from . import simulator
 from .cluster import Cluster
 from .experiment import Experiment
+from .guarantees import Row
 from .history import (
     EXIT_KINDS,
     NETWORK_KINDS,
@@ -176,7 +177,6 @@ class Episode:
         """One server fails while disks and the network are slow. Writes must resume although these faults go on."""
         with self._running():
             slow_faults = self._slow_faults()
-            fsync_seconds = max((it.seconds for it in slow_faults if it.kind is Kind.SLOW_FSYNC), default=0)
             failure = self._failure(self._focus)
             with ExitStack() as lasting:
                 for fault in slow_faults:
@@ -189,21 +189,25 @@ class Episode:
                     lasting.enter_context(self._injector.active(failure))
                 else:
                     self._hold(failure)
-                self._await_service_on_slow_disks(fsync_seconds)
+                self._await_service_on_slow_disks(slow_faults[0])
             self._experiment.await_stable_service()
 
-    def _await_service_on_slow_disks(self, fsync_seconds: float) -> None:
-        promise = self._settings.promise
+    def _await_service_on_slow_disks(self, disks: Fault) -> None:
+        promise, fsync_seconds = self._settings.promise, disks.seconds
         fsyncs = FSYNCS_PER_RECOVERY + FSYNCS_PER_DISK_SYNC * (DISK_SYNC in self._fleet.features.directives)
         if promise.has_durable_writes and self._disk_waiters:
             # Writes wait for the restart and the full sync of a member. The AOF keeps its disk busy, so each of those fsyncs
             # first waits for a running one.
             fsync_seconds *= 2
-        # If each write of nodes.conf blocks a node for longer than the timeout, the members can keep suspecting each other.
-        # The manual then promises writes only after the disks have recovered.
-        blocks_nodes = promise.is_cluster and "close" in self._disk_waiters and fsync_seconds > promise.timeout
-        with suppress(Stuck) if promise.has_durable_writes and blocks_nodes else nullcontext():
+        try:
             self._experiment.await_stable_service(fsyncs * fsync_seconds)
+        except Stuck:
+            # The `close` of a replaced nodes.conf waits as long as such an fsync. If that blocks several nodes for longer
+            # than the timeout, they can keep suspecting each other. Writes must then resume when the disks have recovered.
+            blocks_nodes = "close" in self._disk_waiters and fsync_seconds > promise.timeout and len(disks.nodes) > 1
+            if not (promise.is_cluster and promise.has_durable_writes and blocks_nodes):
+                raise
+            self._deployment.load.record_allowed_outage(Row.GROUP_ON_BLOCKING_DISKS)
 
     def fail_beside_a_very_slow_disk(self) -> None:
         """A master stays away while one other machine needs many seconds for an fsync. Writes must resume, at the latest
@@ -240,6 +244,7 @@ class Episode:
         return Fault(self._rng.choice(kinds), [node])
 
     def _slow_faults(self) -> list[Fault]:
+        """The first fault is that of the disks."""
         # With `appendfsync always`, each write waits for the disks, and the clients would give up.
         longest = 0.05 if self._settings.promise.durability == "always" else self._rng.choice((0.3, 1, 2, 3))
         faults = [Fault(Kind.SLOW_FSYNC, self._some(self._servers), seconds=longest)]

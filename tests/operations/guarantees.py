@@ -38,6 +38,7 @@ class Row(Enum):
     SENTINEL_OF_REDIS = (Reason.UNAVOIDABLE, "A Redis sentinel runs the planned failover")
 
     GROUP_LOSES_WRITE = (Reason.UNAVOIDABLE, "All K + 1 servers that have a write lose it")
+    GROUP_ON_BLOCKING_DISKS = (Reason.THREE_FAILURES, "With `min-replicas-to-ack`, a node fails while very slow disks")
 
     CLUSTER_MASTER_FAILS = (Reason.UNAVOIDABLE, "A master fails with writes that the promoted replica lacks")
     CLUSTER_MASTER_CUT_OFF = (Reason.UNAVOIDABLE, "A master is cut off by the network and replaced")

@@ -131,7 +131,7 @@ class Handover(NamedTuple):
 
 
 class PlannedPromotion(NamedTuple):
-    """A SENTINEL FAILOVER that has promoted `replica`, although its sentinel has not seen `master` as down."""
+    """A SENTINEL FAILOVER that has promoted `replica`, although `master` was serving, and its sentinel has not seen it as down."""
 
     requested: float
     promoted: float

@@ -292,6 +292,9 @@ class Load:
         self._risks.append(Risk(row, server, start, end, writers))
         return self._risks[-1]
 
+    def record_allowed_outage(self, row: Row) -> None:
+        self._other_losses.allowed.append(row)
+
     def record_loss(self, name: str, server: Address, acknowledged: float, row: Row | None) -> None:
         """Adds the loss of another client's write to the next audit."""
         if row:

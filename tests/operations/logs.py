@@ -56,6 +56,12 @@ def handovers(shard: Sequence[Node], since: float) -> list[Handover]:
     return found
 
 
+def _was_starting(server: Node, at: float) -> bool:
+    """A server that has not loaded its data yet cannot hand over."""
+    steps = [groups for moment, groups in _find(server, "(Redis is starting)|Ready to accept", -math.inf) if moment <= at]
+    return bool(steps and steps[-1])
+
+
 def planned_promotions(sentinel: Node, servers: Sequence[Node], since: float) -> Iterator[PlannedPromotion]:
     by_host = {node.address.host: node for node in servers}
     events = r"(user requested FAILOVER|[+-]sdown master|\+switch-master|-failover-abort|Sentinel ID is)"
@@ -63,7 +69,8 @@ def planned_promotions(sentinel: Node, servers: Sequence[Node], since: float) ->
     requested, is_down = None, False
     for moment, (event, *master) in _find(sentinel, f"{events}|{promotion}", -math.inf):
         if master and requested is not None and requested >= since and {event, *master} <= by_host.keys():
-            yield PlannedPromotion(requested, moment, by_host[master[0]], by_host[event])
+            promotions = [PlannedPromotion(requested, moment, by_host[master[0]], by_host[event])]
+            yield from (it for it in promotions if not _was_starting(it.master, it.requested))
         if event.endswith(("sdown master", "switch-master", "ID is")):
             is_down = event.startswith("+sdown")
         requested = moment if event == "user requested FAILOVER" and not is_down else None
