@@ -461,15 +461,19 @@ impl Server {
             node.next_tick_us = node.next_tick_us.min(self.clock.mono_us() + REVALIDATION_TICK_US);
             return false;
         }
+        node.writes_leased_until = None;
         self.drop_write_replies();
         true
     }
 
-    /// Like `check_lease_before_replies`, for the replies to other clients while a script runs. The deadline stays, because
-    /// the script's own reply needs it.
-    pub(crate) fn check_lease_during_script(&mut self) -> bool {
+    /// Like `check_lease_before_replies`, for replies that are sent before the event loop iteration ends. The deadline
+    /// stays, because later writes of this iteration need it.
+    pub(crate) fn check_lease_before_early_replies(&mut self) -> bool {
+        // Send the replication stream first, so that replicas are sent a write before it is acknowledged.
+        self.replication.schedule_replica_writes(&mut self.clients);
+        self.write_to_replicas();
         let Some(until) = self.cluster.as_ref().map(|node| node.writes_leased_until) else {
-            self.hold_writers_during_script();
+            self.hold_writers_early();
             return true;
         };
         let may_reply = self.check_lease_before_replies();
@@ -477,17 +481,9 @@ impl Server {
         may_reply
     }
 
-    /// Like `check_lease_before_replies`, for a shutdown, which cannot wait for a renewal.
-    pub(crate) fn check_lease_before_exit(&mut self) {
-        self.replication.schedule_replica_writes(&mut self.clients);
-        if !self.check_lease_before_replies() {
-            self.drop_write_replies();
-        }
-    }
-
-    fn drop_write_replies(&mut self) {
+    /// Disconnects the clients whose writes must not be acknowledged.
+    pub(crate) fn drop_write_replies(&mut self) {
         let Some(node) = &mut self.cluster else { return };
-        node.writes_leased_until = None;
         let writers = std::mem::take(&mut node.writers);
         for writer in &writers {
             if self.clients.find(*writer).is_some() {

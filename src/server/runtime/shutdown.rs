@@ -320,8 +320,11 @@ impl Server {
         if by_client {
             self.persistence.reject_during_initial_aof(options)?;
         }
-        // The replies of this event loop iteration are sent at the exit. A stall may have let another server take over.
-        self.check_lease_before_exit();
+        // The replies of this event loop iteration are sent at the exit. A stall may have let another server take
+        // over, and a shutdown cannot wait for a renewal of the lease.
+        if !self.check_lease_before_early_replies() {
+            self.drop_write_replies();
+        }
         let keeps_data = self.config.appendonly || self.saves_snapshot_at_shutdown(options);
         // Notify the cluster state machine of the shutdown first. The final save may take so long that this master's
         // write lease expires.

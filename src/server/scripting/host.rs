@@ -522,10 +522,7 @@ impl Server {
         self.serve_links();
         self.tick_cluster();
         self.flush_aof(true);
-        // Send the replication stream first, so that replicas are sent a write before it is acknowledged.
-        self.replication.schedule_replica_writes(&mut self.clients);
-        self.write_to_replicas();
-        if self.check_lease_during_script() {
+        if self.check_lease_before_early_replies() {
             self.write_replies();
         }
         self.clients.disconnect_closing(&mut self.net);

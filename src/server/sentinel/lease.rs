@@ -400,9 +400,9 @@ impl Server {
         }
     }
 
-    /// Like `hold_writers`, but during a long-running script. Sentinels cannot renew the write lease then, so replies
-    /// to writes are soon held back. The ACKs that replicas send every second release them.
-    pub(crate) fn hold_writers_during_script(&mut self) {
+    /// Like `hold_writers`, but during a shutdown or a long-running script. Sentinels cannot renew the write lease
+    /// then, so replies to writes are soon held back. The ACKs that replicas send every second release them.
+    pub(crate) fn hold_writers_early(&mut self) {
         let lease = &mut self.replication.lease;
         if !lease.core.is_on() {
             return;

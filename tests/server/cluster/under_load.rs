@@ -451,25 +451,29 @@ fn master_that_stalls_for_most_of_the_node_timeout_keeps_its_clients() {
 #[test]
 #[ignore = "slow"]
 fn master_that_is_replaced_after_a_write_does_not_acknowledge_it_in_a_shutdown_or_a_script() {
-    for request in [&["SHUTDOWN", "NOSAVE", "NOW"][..], &["EVAL", "while true do end", "0"]] {
+    let failing_shutdown = "SHUTDOWN SAVE NOW";
+    for (before, after) in
+        [("PING", "SHUTDOWN NOSAVE NOW"), ("PING", "EVAL 'while true do end' 0"), (failing_shutdown, "PING")]
+    {
         let cluster = Cluster::with_timeout(vec![binary(); 4], 3, NODE_TIMEOUT);
         let (master, key) = (&cluster[0], format!("{{{}}}", cluster.tag_of(0)));
         master.call_ok(&["CONFIG", "SET", "busy-reply-threshold", "10"]);
+        std::fs::create_dir(master.dir().join("dump.rdb")).unwrap();
         let mut clients = [master.client(), master.client()];
         clients.iter_mut().for_each(|client| assert_eq!(client.call(&["PING"]), status("PONG")));
         let [mut writer, mut other] = clients;
         // The master reads both connections in one iteration.
-        master.signal(Signal::SIGSTOP);
-        writer.send(&["SET", &key, "v"]);
-        other.send(&["DEBUG", "SLEEP", "5"]);
-        other.send(request);
+        master.freeze();
+        writer.send_raw(format!("{before}\r\nSET {key} v\r\n").as_bytes());
+        other.send_raw(format!("DEBUG SLEEP 5\r\n{after}\r\n").as_bytes());
         master.signal(Signal::SIGCONT);
         wait_until("the master to be silent", || cluster[1].call(&["CLUSTER", "NODES"]).text().contains("fail"));
         master.signal(Signal::SIGSTOP);
         wait_until("the replica to take over", || cluster[3].is_master() && cluster[3].is_healthy());
         master.signal(Signal::SIGCONT);
         let is_kept = cluster[3].call(&["EXISTS", &key]) == Reply::Int(1);
-        assert!(is_kept || writer.try_reply().ok() != Some(status("OK")), "{request:?}");
+        let reply = writer.try_reply().and_then(|_| writer.try_reply());
+        assert!(is_kept || reply.ok() != Some(status("OK")), "{before}, {after}");
     }
 }
 

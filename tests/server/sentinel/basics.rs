@@ -53,6 +53,7 @@ pub fn redstart_sentinel(lines: &str) -> Server {
 fn data_server(program: &Path, dir: TempDir, port: u16, master: Option<u16>) -> Server {
     let mut command = Command::new(program);
     command.args(["--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0"]);
+    command.args(["--enable-debug-command", "yes"]);
     if let Some(master) = master {
         command.args(["--replicaof", "127.0.0.1", &master.to_string()]);
     }
@@ -446,6 +447,21 @@ fn master_without_sentinels_falls_back_to_replica_acknowledgements() {
     let dir = deployment.servers.remove(0).into_dir();
     let again = data_server(&redstart, dir, port, None);
     assert_eq!(again.client().call(&["SET", "k", "v"]), status("OK"), "FAILOVER LEASE OFF persists across a restart");
+}
+
+#[test]
+#[ignore = "slow"]
+fn shutdown_does_not_acknowledge_a_write_whose_lease_has_expired_during_a_stall() {
+    let redstart = binary();
+    let mut deployment = Deployment::new([&redstart; 3], [&redstart; 3]);
+    deployment.set_down_after(3_000);
+    deployment.wait_for_lease();
+    let mut client = deployment.servers[0].client();
+    deployment.sentinels.iter().chain(&deployment.servers[1..]).for_each(|it| it.signal(Signal::SIGSTOP));
+    client.send_raw(b"SET k v\r\nDEBUG SLEEP 4\r\nSHUTDOWN NOSAVE NOW\r\n");
+    let replies = String::from_utf8(client.read_until_closed()).unwrap();
+    assert!(!replies.starts_with("+OK"), "{replies}");
+    assert_eq!(deployment.servers[0].wait(), Some(0));
 }
 
 #[test]
