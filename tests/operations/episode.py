@@ -193,21 +193,20 @@ class Episode:
             self._experiment.await_stable_service()
 
     def _await_service_on_slow_disks(self, disks: Fault) -> None:
-        promise, fsync_seconds = self._settings.promise, disks.seconds
+        promise = self._settings.promise
         fsyncs = FSYNCS_PER_RECOVERY + FSYNCS_PER_DISK_SYNC * (DISK_SYNC in self._fleet.features.directives)
-        if promise.has_durable_writes and self._disk_waiters:
-            # Writes wait for the restart and the full sync of a member. The AOF keeps its disk busy, so each of those fsyncs
-            # first waits for a running one.
-            fsync_seconds *= 2
+        # On a disk with a queue, an fsync first waits for the running one.
+        queued_seconds = disks.seconds * (2 if self._disk_waiters else 1)
         try:
-            self._experiment.await_stable_service(fsyncs * fsync_seconds)
+            # Durable writes wait for the restart and the full sync of a member, while the AOF keeps its disk busy.
+            self._experiment.await_stable_service(fsyncs * (queued_seconds if promise.has_durable_writes else disks.seconds))
         except Stuck:
-            # The `close` of a replaced nodes.conf waits as long as such an fsync. If that blocks several nodes for longer
-            # than the timeout, they can keep suspecting each other. Writes must then resume when the disks have recovered.
-            blocks_nodes = "close" in self._disk_waiters and fsync_seconds > promise.timeout and len(disks.nodes) > 1
-            if not (promise.is_cluster and promise.has_durable_writes and blocks_nodes):
+            # The `close` of a replaced nodes.conf waits as long as a queued fsync. If that blocks several nodes for longer
+            # than the timeout, the voters of two masters can keep suspecting each other until the disks recover.
+            blocks_nodes = "close" in self._disk_waiters and queued_seconds > promise.timeout and len(disks.nodes) > 1
+            if not blocks_nodes or len(self._ledger.shards) != 2:
                 raise
-            self._deployment.load.record_allowed_outage(Row.GROUP_ON_BLOCKING_DISKS)
+            self._deployment.load.record_allowed_outage(Row.CLUSTER_ON_BLOCKING_DISKS)
 
     def fail_beside_a_very_slow_disk(self) -> None:
         """A master stays away while one other machine needs many seconds for an fsync. Writes must resume, at the latest

@@ -38,7 +38,6 @@ class Row(Enum):
     SENTINEL_OF_REDIS = (Reason.UNAVOIDABLE, "A Redis sentinel runs the planned failover")
 
     GROUP_LOSES_WRITE = (Reason.UNAVOIDABLE, "All K + 1 servers that have a write lose it")
-    GROUP_ON_BLOCKING_DISKS = (Reason.THREE_FAILURES, "With `min-replicas-to-ack`, a node fails while very slow disks")
 
     CLUSTER_MASTER_FAILS = (Reason.UNAVOIDABLE, "A master fails with writes that the promoted replica lacks")
     CLUSTER_MASTER_CUT_OFF = (Reason.UNAVOIDABLE, "A master is cut off by the network and replaced")
@@ -46,6 +45,7 @@ class Row(Enum):
     CLUSTER_FORCED_FAILOVER = (Reason.ASKED_FOR, "You run `CLUSTER FAILOVER FORCE` or `TAKEOVER`")
     CLUSTER_HIDDEN_FAILOVER = (Reason.THREE_FAILURES, "Only the masters vote, and a third master has failed over")
     CLUSTER_FORGOTTEN_PROMOTION = (Reason.THREE_FAILURES, "The winner of an election crashes before it has stored its role")
+    CLUSTER_ON_BLOCKING_DISKS = (Reason.THREE_FAILURES, "With two masters, a node fails while very slow disks")
     CLUSTER_MIGRATE_INTERRUPTED = (Reason.UNAVOIDABLE, "`MIGRATE` fails after the target has stored a key")
 
     def __init__(self, reason: Reason, condition: str) -> None:

@@ -425,5 +425,6 @@ class Loss:
         faults = (it for it in faults if it.kind is not Kind.SLOW_FSYNC or it.seconds > TOLERATED_FSYNC_SECONDS)
         if any(fault.may_disturb(returned, end) for fault in faults):
             return False
-        running = (node for node in self._shard.nodes if not self._history.exits_of(node, self._time, end))
+        others = (node for node in self._shard.nodes if node is not ending.node)
+        running = (node for node in others if not self._history.exits_of(node, self._time, end))
         return any(self._held_since(node) < returned for node in running)
