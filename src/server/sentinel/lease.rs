@@ -328,6 +328,9 @@ impl Server {
             );
             self.replication.lease.close_held_writers(&mut self.clients);
             self.update_expired_lease(now, false, true);
+        } else if is_covered && self.replication.lease.held.count() == 0 {
+            // A script or a failed shutdown may have released the replies for which writes were paused.
+            self.unpause_clients(PausePurpose::Lease);
         }
     }
 

@@ -451,6 +451,34 @@ fn master_without_sentinels_falls_back_to_replica_acknowledgements() {
 
 #[test]
 #[ignore = "slow"]
+fn writes_resume_after_a_script_during_which_the_replicas_have_acknowledged_a_held_write() {
+    let redstart = binary();
+    let mut deployment = Deployment::new([&redstart; 3], [&redstart; 3]);
+    deployment.set_down_after(3_000);
+    deployment.wait_for_lease();
+    deployment.sentinels.clear();
+    let (master, replica) = (&deployment.servers[0], &deployment.servers[1]);
+    wait_until("replicas to stand in", || info_has_line(master.port, "sentinel_lease:replicas") == Some(true));
+    let [mut writer, mut script, mut admin] = [(); 3].map(|()| master.client());
+    admin.call(&["CONFIG", "SET", "busy-reply-threshold", "10"]);
+    replica.signal(Signal::SIGSTOP);
+    wait_until("the replica to stop", || replica.proc_status("State").starts_with('T'));
+    writer.send(&["SET", "k", "held"]);
+    // On a busy machine, the master may already have given up on the replica, and closed the writer's connection.
+    wait_until("writes to pause", || {
+        admin.info("paused_reason") == "sentinel_lease" || admin.info("sentinel_lease") == "lost"
+    });
+    script.send(&["EVAL_RO", "while true do end", "0"]);
+    wait_until("the script", || admin.call(&["PING"]) != status("PONG"));
+    replica.signal(Signal::SIGCONT);
+    _ = writer.try_reply();
+    admin.call(&["SCRIPT", "KILL"]);
+    script.reply();
+    wait_until("a write", || admin.call(&["SET", "k", "later"]) == status("OK"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn shutdown_does_not_acknowledge_a_write_whose_lease_has_expired_during_a_stall() {
     let redstart = binary();
     let mut deployment = Deployment::new([&redstart; 3], [&redstart; 3]);
