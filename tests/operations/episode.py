@@ -47,6 +47,8 @@ DATA_LOSING_KINDS = (*POWER_KINDS, Kind.FULL_DISK, Kind.FAILING_FSYNC)
 ABRUPT_KINDS = (*DATA_LOSING_KINDS, Kind.KILL, Kind.HUNG_FSYNC)
 # A failover or a start waits for at most this many consecutive fsyncs.
 FSYNCS_PER_RECOVERY = 12
+# Durable writes can wait for the start of a member, which takes 8 fsyncs, and for its full sync, which takes 10.
+FSYNCS_PER_DURABLE_RECOVERY = 18
 # With this directive, a full sync also waits for the master's fsyncs of the snapshot and its directory.
 DISK_SYNC = "repl-diskless-sync no"
 FSYNCS_PER_DISK_SYNC = 2
@@ -194,11 +196,12 @@ class Episode:
 
     def _await_service_on_slow_disks(self, disks: Fault) -> None:
         promise = self._settings.promise
-        fsyncs = FSYNCS_PER_RECOVERY + FSYNCS_PER_DISK_SYNC * (DISK_SYNC in self._fleet.features.directives)
+        fsyncs = FSYNCS_PER_DURABLE_RECOVERY if promise.has_durable_writes else FSYNCS_PER_RECOVERY
+        fsyncs += FSYNCS_PER_DISK_SYNC * (DISK_SYNC in self._fleet.features.directives)
         # On a disk with a queue, an fsync first waits for the running one.
         queued_seconds = disks.seconds * (2 if self._disk_waiters else 1)
         try:
-            # Durable writes wait for the restart and the full sync of a member, while the AOF keeps its disk busy.
+            # The AOF keeps the disk of a member busy throughout.
             self._experiment.await_stable_service(fsyncs * (queued_seconds if promise.has_durable_writes else disks.seconds))
         except Stuck:
             # The `close` of a replaced nodes.conf waits as long as a queued fsync. If that blocks several nodes for longer

@@ -36,6 +36,7 @@ fn save(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         return Err(IN_PROGRESS);
     }
     srv.persistence.rdb_saves += 1;
+    srv.fsync_aof_before_save();
     srv.save_now().map_err(|why| CmdError::text(format!("ERR {why}")))?;
     call.reply.ok();
     Ok(())

@@ -306,6 +306,7 @@ impl Server {
         }
         log::info!("Saving the final RDB snapshot before exiting.");
         crate::startup::notify_supervisor("STATUS=Saving the final RDB snapshot\n");
+        self.fsync_aof_before_save();
         let Err(error) = self.save_now() else { return Ok(true) };
         log::warn!("Error trying to save the DB, can't exit: {error}");
         fail_shutdown_unless_forced(error, options).map(|()| false)

@@ -9,7 +9,7 @@ use std::path::Path;
 use nix::sys::signal::{Signal, kill as send};
 use nix::unistd::Pid;
 
-use crate::fixtures::disk::server_with_controlled_fsync;
+use crate::fixtures::disk::{server_with_controlled_fsync, server_with_preload};
 use crate::harness::{Client, Reply, Server, TempDir, bulk, error, free_port, run, status, wait_until};
 use crate::persistence::aof::{ON, kill, start};
 use crate::persistence::disk_errors::{SmallDisk, shim};
@@ -626,6 +626,36 @@ fn start_fsyncs_a_linked_incr_file_before_it_begins_a_new_one() {
     command.args(["--bind", "127.0.0.1", "--appendonly", "yes"]);
     let server = Server::on_port(dir, &mut command, free_port()).ok().expect("the server starts");
     assert!(server.log().contains("1.incr.aof: Input/output error"), "{}", server.log());
+}
+
+/// A power cut during a long save would otherwise lose writes that are older than a second.
+#[test]
+fn foreground_save_is_preceded_by_an_fsync_of_the_aof() {
+    const RECORDING_FSYNC: &str = "#include <fcntl.h>
+#include <stdio.h>
+#include <unistd.h>
+int fdatasync(int fd) {
+    char link[32], path[4096] = {0};
+    sprintf(link, \"/proc/self/fd/%d\", fd);
+    readlink(link, path, 4000);
+    int list = open(\"fsyncs\", O_WRONLY | O_APPEND);
+    dprintf(list, \"%s\\n\", path);
+    close(list);
+    return 0;
+}
+";
+    let tools = TempDir::new();
+    let Some(program) = server_with_preload(&tools, RECORDING_FSYNC) else { return };
+    for request in ["SAVE", "SHUTDOWN SAVE"] {
+        let mut command = std::process::Command::new(&program);
+        // The save does not end during the test.
+        command.args(["--bind", "127.0.0.1", "--appendonly", "yes", "--rdb-key-save-delay", "1000000000"]);
+        let server = Server::on_port(TempDir::new(), &mut command, free_port()).ok().expect("the server starts");
+        server.dir().write("fsyncs", "");
+        let mut client = server.client();
+        client.send_raw(format!("SET key value\r\n{request}\r\n").as_bytes());
+        wait_until("the fsync", || server.dir().read("fsyncs").contains("incr.aof"));
+    }
 }
 
 /// A second power failure could otherwise bring back checksums that contradict the later writes.

@@ -244,6 +244,14 @@ impl Server {
         }
     }
 
+    /// Starts the fsync that `everysec` would start during a foreground save, which blocks the event loop.
+    pub(crate) fn fsync_aof_before_save(&mut self) {
+        if self.config.appendfsync == AppendFsync::Everysec {
+            self.persistence.aof.request_fsync();
+            self.flush_aof(true);
+        }
+    }
+
     /// Runs the periodic AOF work from cron: fsyncs, error recovery and rewrites.
     pub(crate) fn aof_cron(&mut self) {
         let has_lease = self.cluster.as_ref().is_none_or(|node| node.core.may_write(self.clock.mono_ms()));
