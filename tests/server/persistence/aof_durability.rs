@@ -641,6 +641,7 @@ int fdatasync(int fd) {
     int list = open(\"fsyncs\", O_WRONLY | O_APPEND);
     dprintf(list, \"%s\\n\", path);
     close(list);
+    while (access(\"hang\", F_OK) == 0) usleep(5000);
     return 0;
 }
 ";
@@ -651,11 +652,40 @@ int fdatasync(int fd) {
         // The save does not end during the test.
         command.args(["--bind", "127.0.0.1", "--appendonly", "yes", "--rdb-key-save-delay", "1000000000"]);
         let server = Server::on_port(TempDir::new(), &mut command, free_port()).ok().expect("the server starts");
-        server.dir().write("fsyncs", "");
-        let mut client = server.client();
-        client.send_raw(format!("SET key value\r\n{request}\r\n").as_bytes());
-        wait_until("the fsync", || server.dir().read("fsyncs").contains("incr.aof"));
+        let (dir, mut client) = (server.dir(), server.client());
+        let fsyncs = || dir.read("fsyncs").matches("incr.aof").count();
+        ["fsyncs", "hang"].iter().for_each(|name| _ = dir.write(name, ""));
+        client.call(&["SET", "key", "1"]);
+        wait_until("an fsync that lacks the next write", || fsyncs() == 1);
+        client.send_raw(format!("SET key 2\r\n{request}\r\n").as_bytes());
+        wait_until("the save", || dir.join(&format!("temp-{}.rdb", server.pid())).exists());
+        fs::remove_file(dir.join("hang")).unwrap();
+        wait_until("the next fsync", || fsyncs() == 2);
     }
+}
+
+#[test]
+fn shutdown_reports_a_background_fsync_that_fails_after_its_snapshot() {
+    const LATE_FAILURE: &str = "#define _GNU_SOURCE
+#include <errno.h>
+#include <unistd.h>
+int fdatasync(int fd) {
+    if (gettid() == getpid() || access(\"fail\", F_OK) != 0) return 0;
+    while (access(\"dump.rdb\", F_OK) != 0) usleep(5000);
+    usleep(200000);
+    errno = EIO;
+    return -1;
+}
+";
+    let tools = TempDir::new();
+    let Some(program) = server_with_preload(&tools, LATE_FAILURE) else { return };
+    let mut command = std::process::Command::new(&program);
+    command.args(["--bind", "127.0.0.1", "--appendonly", "yes"]);
+    let mut server = Server::on_port(TempDir::new(), &mut command, free_port()).ok().expect("the server starts");
+    server.dir().write("fail", "");
+    server.client().send_raw(b"SET key value\r\nSHUTDOWN SAVE\r\n");
+    server.wait();
+    assert!(server.log().contains("Error syncing the AOF file"), "{}", server.log());
 }
 
 /// A second power failure could otherwise bring back checksums that contradict the later writes.

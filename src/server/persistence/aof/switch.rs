@@ -258,11 +258,9 @@ impl Server {
         self.wait_for_aof_update();
         self.persistence.aof.end_period(self.clock.now().secs());
         self.flush_aof(true);
+        // A pending fsync may be that of a closed INCR file. Or it may fail, which Linux reports to only one caller.
+        self.bio.drain(JobKind::Fsync);
         let aof = &mut self.persistence.aof;
-        if !aof.is_open() || !aof.journal.earlier_files_synced() {
-            // The background fsync of a closed INCR file may still be pending.
-            self.bio.drain(JobKind::Fsync);
-        }
         let waiting = aof.journal.buffer().len();
         let Some(incr) = aof.journal.current_incr_mut() else { return Ok(()) };
         let synced = incr.sync();

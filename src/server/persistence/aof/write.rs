@@ -246,9 +246,14 @@ impl Server {
 
     /// Starts the fsync that `everysec` would start during a foreground save, which blocks the event loop.
     pub(crate) fn fsync_aof_before_save(&mut self) {
-        if self.config.appendfsync == AppendFsync::Everysec {
-            self.persistence.aof.request_fsync();
-            self.flush_aof(true);
+        if self.config.appendfsync != AppendFsync::Everysec {
+            return;
+        }
+        self.flush_aof(true);
+        // A running fsync may lack the last writes, so this one queues behind it.
+        let aof = &mut self.persistence.aof;
+        if aof.disk.errno == 0 && !aof.nothing_to_flush() {
+            aof.fsync_in_background(&self.bio);
         }
     }
 
