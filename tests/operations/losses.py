@@ -44,6 +44,8 @@ TOLERATED_FSYNC_SECONDS = 0.3
 REPL_TIMEOUT_SECONDS = 60.0
 # Sentinels complete a failover although its cause has ended. Their election may take this long.
 SENTINEL_FAILOVER_SECONDS = 10.0
+# For this long after a master has restarted without its data, SENTINEL FAILOVER promotes a replica at once.
+RESCUE_SECONDS = 60.0
 # A sentinel sends INFO every 10 s, and demotes a second master 8 s after it has noticed it.
 DEMOTION_SECONDS = 20.0
 
@@ -258,8 +260,15 @@ class Loss:
             and self._time <= it.promoted + REPLY_SECONDS
             and self._has_kept_its_data(it.master, it.requested)
             and not self._history.exits_of(it.master, it.requested, it.promoted)
+            and not self._has_just_lost_its_data(it.master, it.requested)
             for it in self._history.planned_promotions
         )
+
+    def _has_just_lost_its_data(self, master: Node, time: float) -> bool:
+        """A sentinel lets such a master hand nothing over, because the replicas would first have to copy its old data."""
+        kinds = [Kind.RESTORE, *(Kind.KILL, Kind.POWER_CUT) * (self._promise.durability == "snapshots")]
+        endings = self._history.exits_of(master, 0, time)[-1:]
+        return any(it.kind in kinds and time < self._return_after(it) + RESCUE_SECONDS for it in endings)
 
     def _why_never_received(self, node: Node, time: float) -> Row | None:
         if self._was_handed_over(node, time):
