@@ -57,9 +57,7 @@ impl Server {
                 return;
             }
         }
-        // `no-appendfsync-on-rewrite`: skip the fsync, which could block for long while a child is writing to the disk.
-        let skips_fsync = self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some();
-        match if skips_fsync { AppendFsync::No } else { self.config.appendfsync } {
+        match self.fsync_policy() {
             AppendFsync::Always => self.fsync_aof_now(),
             // The end of a running fsync wakes the event loop. All requests until then share the next fsync.
             _ if self.persistence.aof.is_fsync_requested && !syncing => {
@@ -74,6 +72,12 @@ impl Server {
             }
             AppendFsync::Everysec | AppendFsync::No => {}
         }
+    }
+
+    /// `no-appendfsync-on-rewrite` skips the fsync, which could block for long while a child is writing to the disk.
+    fn fsync_policy(&self) -> AppendFsync {
+        let skips_fsync = self.config.no_appendfsync_on_rewrite && self.persistence.child.is_some();
+        if skips_fsync { AppendFsync::No } else { self.config.appendfsync }
     }
 
     /// Returns false, and records the error, while the manifest is not known to be durable.
@@ -246,13 +250,13 @@ impl Server {
 
     /// Starts the fsync that `everysec` would start during a foreground save, which blocks the event loop.
     pub(crate) fn fsync_aof_before_save(&mut self) {
-        if self.config.appendfsync != AppendFsync::Everysec {
+        if self.fsync_policy() != AppendFsync::Everysec {
             return;
         }
         self.flush_aof(true);
-        // A running fsync may lack the last writes, so this one queues behind it.
+        // A running fsync may lack the last writes, so one more may queue behind it.
         let aof = &mut self.persistence.aof;
-        if aof.disk.errno == 0 && !aof.nothing_to_flush() {
+        if aof.disk.errno == 0 && !aof.nothing_to_flush() && self.bio.pending(JobKind::Fsync) < 2 {
             aof.fsync_in_background(&self.bio);
         }
     }
