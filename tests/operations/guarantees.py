@@ -1,9 +1,6 @@
 """The rows in the manual's sections "What can be lost" that allow a loss in a test."""
 
 from enum import Enum
-from pathlib import Path
-
-MANUAL = Path(__file__).resolve().parent.parent.parent / "docs"
 
 
 class Reason(Enum):
@@ -62,10 +59,3 @@ class AllowedDamage(Exception):
     def __init__(self, row: Row) -> None:
         super().__init__(row.condition)
         self.row = row
-
-
-def unmatched_rows() -> list[Row]:
-    """Returns the members that match no row of the manual, or several."""
-    sections = (page.read_text().partition("\n## What can be lost\n")[2] for page in MANUAL.glob("*.md"))
-    lines = "".join(sections).splitlines()
-    return [row for row in Row if sum(line.startswith(f"| {row.condition}") for line in lines) != 1]

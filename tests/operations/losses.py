@@ -265,10 +265,14 @@ class Loss:
         )
 
     def _has_just_lost_its_data(self, master: Node, time: float) -> bool:
-        """A sentinel lets such a master hand nothing over, because the replicas would first have to copy its old data."""
+        """Until a replica has copied its old data, a sentinel replaces such a master without a handover."""
         kinds = [Kind.RESTORE, *(Kind.KILL, Kind.POWER_CUT) * (self._promise.durability == "snapshots")]
-        endings = self._history.exits_of(master, 0, time)[-1:]
-        return any(it.kind in kinds and time < self._return_after(it) + RESCUE_SECONDS for it in endings)
+        for ending in self._history.exits_of(master, 0, time)[-1:]:
+            new_marks = [mark for mark in self._shard.marks if mark.server is master and ending.time < mark.sent <= time]
+            of_replicas = (it for node, seen in self._shard.observations.items() if node is not master for it in seen)
+            has_synced = any(it.has(mark) for it in of_replicas if ending.time < it.time <= time for mark in new_marks)
+            return ending.kind in kinds and time < self._return_after(ending) + RESCUE_SECONDS and not has_synced
+        return False
 
     def _why_never_received(self, node: Node, time: float) -> Row | None:
         if self._was_handed_over(node, time):
