@@ -665,6 +665,28 @@ int fdatasync(int fd) {
 }
 
 #[test]
+fn repeated_saves_queue_only_one_fsync_behind_a_hung_one() {
+    const HUNG_BACKGROUND_FSYNC: &str = "#define _GNU_SOURCE
+#include <unistd.h>
+int fdatasync(int fd) {
+    while (gettid() != getpid() && access(\"hang\", F_OK) == 0) usleep(5000);
+    return 0;
+}
+";
+    let tools = TempDir::new();
+    let Some(program) = server_with_preload(&tools, HUNG_BACKGROUND_FSYNC) else { return };
+    let mut command = std::process::Command::new(&program);
+    command.args(["--bind", "127.0.0.1", "--appendonly", "yes"]);
+    let server = Server::on_port(TempDir::new(), &mut command, free_port()).ok().expect("the server starts");
+    server.dir().write("hang", "");
+    let mut client = server.client();
+    for _ in 0..5 {
+        assert_eq!(pipeline(&mut client, &[&["INCR", "count"], &["SAVE"]])[1], status("OK"));
+    }
+    assert_eq!(client.info("aof_pending_bio_fsync"), "2");
+}
+
+#[test]
 fn shutdown_reports_a_background_fsync_that_fails_after_its_snapshot() {
     const LATE_FAILURE: &str = "#define _GNU_SOURCE
 #include <errno.h>
