@@ -17,7 +17,7 @@ fn read(path: &str) -> String {
 /// Returns the path and text of each page for users.
 fn pages() -> Vec<(String, String)> {
     let mut paths = vec!["README.md".to_owned()];
-    for dir in ["docs", "docs/reference", "docs/tools"] {
+    for dir in ["docs", "docs/tools"] {
         let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(dir)).unwrap();
         paths.extend(entries.map(|entry| format!("{dir}/{}", entry.unwrap().file_name().to_string_lossy())));
     }

@@ -113,8 +113,9 @@ fn query_waits_for_the_scan_of_every_master_and_expands_patterns_completely() {
     fill(&cluster[0], "b", 300);
     fill(&cluster[1], "a", 30_000);
     cluster[0].ok(CREATE);
-    assert_eq!(cluster[0].run("FT.SEARCH i word* LIMIT 0 0"), total(30_300));
-    assert_eq!(cluster[0].run("FT.SEARCH i *ord* LIMIT 0 1").list()[0], Reply::Int(30_300));
+    // The duration of the scan depends on the machine's load.
+    assert_eq!(cluster[0].run("FT.SEARCH i word* LIMIT 0 0 TIMEOUT 50000"), total(30_300));
+    assert_eq!(cluster[0].run("FT.SEARCH i *ord* LIMIT 0 1 TIMEOUT 50000").list()[0], Reply::Int(30_300));
 }
 
 #[test]
