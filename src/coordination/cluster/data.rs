@@ -81,6 +81,7 @@ pub struct DataState {
     /// The replication offsets at the end of the stream that hold no write, only commands such as PING.
     control_range: Range<u64>,
     /// The slots that have moved to other shards since the loaded snapshot was saved, and whose keys are still here.
+    /// A replica keeps this set until it has synced, because it may be promoted first.
     pub(crate) moved_slots: SlotSet,
     /// Whether this replica could stand for a failover election, as last announced to its peers.
     announced_eligible: bool,
@@ -138,8 +139,11 @@ impl Cluster {
     /// Updates this node's record of whether it has keys. Notifies the peers if this replica has become able or unable
     /// to stand for a failover election.
     pub fn update_data_state(&mut self, facts: &Facts) {
-        if facts.is_in_sync && std::mem::take(&mut self.data.is_foreign) {
-            self.save_later();
+        if facts.is_in_sync {
+            self.data.moved_slots = SlotSet::default();
+            if std::mem::take(&mut self.data.is_foreign) {
+                self.save_later();
+            }
         }
         let is_eligible = self.is_eligible(facts);
         if std::mem::replace(&mut self.data.announced_eligible, is_eligible) != is_eligible {
@@ -268,7 +272,8 @@ impl Cluster {
                     self.owners.assign(&mut self.nodes, slot, Some(MYSELF));
                     taken.insert(slot);
                 }
-                Some(owner) if owner != MYSELF => {
+                // `settle_moved_slots` decides about a moved slot once its owner has responded.
+                Some(owner) if owner != MYSELF && !self.data.moved_slots.has(slot) => {
                     self.owners.importing.insert(slot, owner);
                     foreign.insert(slot);
                 }

@@ -2,7 +2,8 @@
 //!
 //! Such keys are usually an outdated copy, from which `redis-cli --cluster fix` would restore deleted keys. If the owner
 //! crashed before it saved them, they are the only copy. A restarted master therefore deletes them only after the owner
-//! has confirmed that it has the data of its slots. Otherwise it marks the slots as importing, as Redis does.
+//! has confirmed that it has the data of its slots. Otherwise it marks the slots as importing, as Redis does. A
+//! restarted replica does the same if it is promoted before it has synced.
 
 use redstart_base::slots::SlotSet;
 
@@ -30,13 +31,10 @@ impl Cluster {
 
     /// Decides about each moved slot whose owner has responded.
     pub(super) fn settle_moved_slots(&mut self, facts: &Facts) {
-        if self.data.moved_slots.is_empty() || self.may_have_old_data() {
+        if self.data.moved_slots.is_empty() || !self.nodes.me().is_master() || self.may_have_old_data() {
             return;
         }
         let moved = std::mem::take(&mut self.data.moved_slots);
-        if !self.nodes.me().is_master() {
-            return;
-        }
         let recorded = self.recorded_slots();
         let (mut outdated, mut kept) = (SlotSet::default(), SlotSet::default());
         for slot in moved.iter().filter(|slot| !self.owners.importing.contains_key(slot)) {

@@ -256,7 +256,7 @@ impl Server {
     /// Notifies the cluster state machine that the dataset has been loaded at startup. Also called if there was nothing
     /// to load.
     pub(crate) fn cluster_loaded(&mut self) -> Result<(), String> {
-        let (mut facts, mut filled) = (self.cluster_facts(), keys::slots_to_keep(self));
+        let (mut facts, filled) = (self.cluster_facts(), keys::slots_to_keep(self));
         let Some(node) = &mut self.cluster else { return Ok(()) };
         if node.core.nodes().me().is_master() {
             keys::check_databases(&self.ks)?;
@@ -273,7 +273,6 @@ impl Server {
         let mut lost = self.replication.slot_records.lost_since_snapshot(&node.core);
         lost.subtract(&node.core.recorded_slots().unwrap_or_default());
         node.core.describe_files(files, lost.iter().filter(|slot| filled.has(*slot)).collect());
-        filled.subtract(&lost);
         node.core.loaded(&facts, &filled);
         self.refresh_hide_expired();
         self.run_cluster_actions();

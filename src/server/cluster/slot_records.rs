@@ -85,13 +85,13 @@ impl SlotRecords {
         self.aux_values().into_iter().filter(|value| !value.as_bytes().starts_with(HANDOVER)).collect()
     }
 
-    /// Returns the slots that this master has lost to other nodes since its shard saved the loaded snapshot. The keys
-    /// in a snapshot of another server may be the only copy, so no slot counts as lost then.
+    /// Returns the slots that this node's shard has lost to other nodes since it saved the loaded snapshot. The keys in
+    /// a snapshot of another shard may be the only copy, so no slot counts as lost then.
     pub(super) fn lost_since_snapshot(&self, core: &Cluster) -> SlotSet {
-        let (me, owners) = (core.nodes().me(), core.owners());
-        let origin = self.origin.iter().filter(|(shard, _)| me.is_master() && me.shard == Some(*shard));
+        let (master, owners) = (core.shard_master(), core.owners());
+        let origin = self.origin.iter().filter(|(shard, _)| core.nodes().me().shard == Some(*shard));
         let is_lost =
-            |slot: &Slot| owners.of(*slot).is_some_and(|owner| owner != MYSELF) && !owners.importing.contains_key(slot);
+            |slot: &Slot| owners.of(*slot).is_some_and(|owner| owner != master) && !owners.importing.contains_key(slot);
         origin.flat_map(|(_, slots)| slots.iter()).filter(is_lost).collect()
     }
 
@@ -182,7 +182,7 @@ pub(crate) fn on_replayed_import(srv: &mut Server, key: &[u8]) {
     }
 }
 
-/// Returns true if this master has loaded keys of slots that it has given away since. It may delete those keys.
+/// Returns true if this node has loaded keys of slots that its shard has given away since. It may delete those keys.
 pub(crate) fn has_keys_of_moved_slots(srv: &Server) -> bool {
     let lost = srv.cluster.as_ref().map(|node| srv.replication.slot_records.lost_since_snapshot(&node.core));
     lost.is_some_and(|lost| lost.intersects(&filled_slots(&srv.ks)))

@@ -288,6 +288,26 @@ fn source_keeps_its_old_snapshot_before_it_deletes_the_moved_keys() {
     assert_eq!(std::fs::read(cluster[0].dir().join("dump.rdb.kept-1")).unwrap(), snapshot);
 }
 
+#[test]
+fn replica_that_is_promoted_before_it_has_synced_deletes_the_moved_keys_of_its_snapshot() {
+    let mut cluster = form(2, 1, LONG_TIMEOUT);
+    let moved_keys = |cluster: &Cluster| cluster[2].run("CLUSTER COUNTKEYSINSLOT 0");
+    cluster[0].ok("SET {06S} v");
+    cluster.wait("the replica has the key", || moved_keys(&cluster) == Reply::Int(1));
+    cluster[2].ok("SAVE");
+    let snapshot = std::fs::read(cluster[2].dir().join("dump.rdb")).unwrap();
+    cli(&reshard_first_slot(&cluster));
+    wait_for_owner(&cluster, 0, 1);
+    cluster[2].ok("CLUSTER SAVECONFIG");
+    [2, 0].into_iter().for_each(|index| cluster[index].kill());
+
+    cluster[2].start();
+    assert_eq!(std::fs::read(cluster[2].dir().join("dump.rdb.kept-1")).unwrap(), snapshot);
+    cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
+    assert!(!cluster[2].myself_line().contains('['), "{}", cluster[2].myself_line());
+    cluster.wait("the moved key is gone", || moved_keys(&cluster) == Reply::Int(0));
+}
+
 /// A power cut can remove the move from the source's AOF, although nodes.conf has it. An earlier import of the key must
 /// not pass for a move back.
 #[test]
