@@ -3,7 +3,7 @@
 //! Such keys are usually an outdated copy, from which `redis-cli --cluster fix` would restore deleted keys. If the owner
 //! crashed before it saved them, they are the only copy. A restarted master therefore deletes them only after the owner
 //! has confirmed that it has the data of its slots. Otherwise it marks the slots as importing, as Redis does. A
-//! restarted replica does the same if it is promoted before it has synced.
+//! replica that has restarted from a snapshot does the same if it is promoted before it has synced.
 
 use redstart_base::slots::SlotSet;
 

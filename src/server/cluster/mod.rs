@@ -270,7 +270,7 @@ impl Server {
         // Use the offset of the files, because deleting expired keys has advanced the current one.
         facts.offset = files.offset;
         self.replication.group.core().into_iter().for_each(|group| node.core.read_group(group, None));
-        let mut lost = self.replication.slot_records.lost_since_snapshot(&node.core);
+        let mut lost = self.replication.slot_records.lost_since_snapshot(&node.core, self.persistence.source);
         lost.subtract(&node.core.recorded_slots().unwrap_or_default());
         node.core.describe_files(files, lost.iter().filter(|slot| filled.has(*slot)).collect());
         node.core.loaded(&facts, &filled);

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 
 use redstart_coordination::cluster::slot_migration::{JobName, Outcome, State};
 use redstart_coordination::cluster::{Cluster, MYSELF, NodeId, Slot, SlotSet};
+use redstart_coordination::repl::freshness::DataSource;
 use redstart_store::call::effects::{PropagationBuffer, Replicate, Targets};
 use redstart_store::call::{Args, Call, CmdError, CmdResult, DbId};
 use redstart_store::config::AppendFsync;
@@ -87,8 +88,12 @@ impl SlotRecords {
 
     /// Returns the slots that this node's shard has lost to other nodes since it saved the loaded snapshot. The keys in
     /// a snapshot of another shard may be the only copy, so no slot counts as lost then.
-    pub(super) fn lost_since_snapshot(&self, core: &Cluster) -> SlotSet {
+    pub(super) fn lost_since_snapshot(&self, core: &Cluster, source: DataSource) -> SlotSet {
         let (master, owners) = (core.shard_master(), core.owners());
+        // A replica has no importing marks, so the keys in its AOF may belong to a slot that is moving back.
+        if !core.nodes().me().is_master() && source.is_aof() {
+            return SlotSet::default();
+        }
         let origin = self.origin.iter().filter(|(shard, _)| core.nodes().me().shard == Some(*shard));
         let is_lost =
             |slot: &Slot| owners.of(*slot).is_some_and(|owner| owner != master) && !owners.importing.contains_key(slot);
@@ -184,7 +189,10 @@ pub(crate) fn on_replayed_import(srv: &mut Server, key: &[u8]) {
 
 /// Returns true if this node has loaded keys of slots that its shard has given away since. It may delete those keys.
 pub(crate) fn has_keys_of_moved_slots(srv: &Server) -> bool {
-    let lost = srv.cluster.as_ref().map(|node| srv.replication.slot_records.lost_since_snapshot(&node.core));
+    let lost = srv
+        .cluster
+        .as_ref()
+        .map(|node| srv.replication.slot_records.lost_since_snapshot(&node.core, srv.persistence.source));
     lost.is_some_and(|lost| lost.intersects(&filled_slots(&srv.ks)))
 }
 

@@ -198,10 +198,10 @@ fn reshard_first_slot(cluster: &Cluster) -> String {
 }
 
 /// Gives the first master a base file that lists its slots.
-fn rewrite_first_aof(cluster: &Cluster) {
-    cluster[0].run("BGREWRITEAOF");
+fn rewrite_aof(cluster: &Cluster, index: usize) {
+    cluster[index].run("BGREWRITEAOF");
     cluster.wait("the rewrite ends", || {
-        let info = cluster[0].text("INFO persistence");
+        let info = cluster[index].text("INFO persistence");
         info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
     });
 }
@@ -255,7 +255,7 @@ fn reshard_fails_if_the_snapshot_fails_and_warns_if_it_is_refused() {
 fn former_owner_keeps_returned_keys_although_nodes_conf_lacks_the_import() {
     let mut cluster = form_with(2, 0, LONG_TIMEOUT, "--appendonly yes --appendfsync always");
     cluster[0].ok("SET {06S} old");
-    rewrite_first_aof(&cluster);
+    rewrite_aof(&cluster, 0);
     cli(&format!("{} --cluster-key-by-key", reshard_first_slot(&cluster)));
     cluster[0].ok("CLUSTER SAVECONFIG");
     let path = cluster[0].dir().join("nodes.conf");
@@ -302,10 +302,32 @@ fn replica_that_is_promoted_before_it_has_synced_deletes_the_moved_keys_of_its_s
     [2, 0].into_iter().for_each(|index| cluster[index].kill());
 
     cluster[2].start();
-    assert_eq!(std::fs::read(cluster[2].dir().join("dump.rdb.kept-1")).unwrap(), snapshot);
     cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
     assert!(!cluster[2].myself_line().contains('['), "{}", cluster[2].myself_line());
     cluster.wait("the moved key is gone", || moved_keys(&cluster) == Reply::Int(0));
+    assert_eq!(std::fs::read(cluster[2].dir().join("dump.rdb.kept-1")).unwrap(), snapshot);
+}
+
+#[test]
+fn replica_that_is_promoted_before_it_has_synced_keeps_the_keys_of_a_slot_that_is_moving_back() {
+    let mut cluster = form_with(2, 1, LONG_TIMEOUT, "--appendonly yes");
+    let has_key = |cluster: &Cluster| cluster[2].run("CLUSTER COUNTKEYSINSLOT 0") == Reply::Int(1);
+    cluster[0].ok("SET {06S} v");
+    cluster.wait("the replica has the key", || has_key(&cluster));
+    rewrite_aof(&cluster, 2);
+    cli(&reshard_first_slot(&cluster));
+    wait_for_owner(&cluster, 0, 1);
+    wait_until_first_master_is_empty(&cluster);
+    cluster.wait("the replica has deleted the key", || cluster[2].run("DBSIZE") == Reply::Int(0));
+    open_slot(0, &cluster[1], &cluster[0]);
+    migrate("{06S}", &cluster[1], &cluster[0]);
+    cluster.wait("the replica has the key again", || has_key(&cluster));
+    cluster[0].kill();
+    cluster[2].restart();
+
+    cluster[2].ok("CLUSTER FAILOVER TAKEOVER");
+    assert!(cluster[2].myself_line().contains("[0-<-"), "{}", cluster[2].myself_line());
+    assert!(has_key(&cluster));
 }
 
 /// A power cut can remove the move from the source's AOF, although nodes.conf has it. An earlier import of the key must
@@ -313,7 +335,7 @@ fn replica_that_is_promoted_before_it_has_synced_deletes_the_moved_keys_of_its_s
 #[test]
 fn source_keeps_its_aof_before_it_deletes_the_moved_keys() {
     let mut cluster = form_with(2, 0, LONG_TIMEOUT, "--appendonly yes --aof-checksum no");
-    rewrite_first_aof(&cluster);
+    rewrite_aof(&cluster, 0);
     // A standalone server sends RESTORE, so the key comes from a cluster node of its own.
     let other = form(1, 0, LONG_TIMEOUT);
     other[0].ok("SET {06S} v");
