@@ -110,3 +110,11 @@ fn reply_elem(reply: &mut ReplyBuf, elem: Elem<'_>) {
         Elem::Str(bytes) => reply.bulk(bytes),
     }
 }
+
+#[inline(always)]
+fn reply_optional(reply: &mut ReplyBuf, elem: Option<Elem<'_>>) {
+    match elem {
+        Some(elem) => reply_elem(reply, elem),
+        None => reply.null(),
+    }
+}

@@ -22,7 +22,7 @@ mod walk;
 
 use std::num::NonZeroUsize;
 
-pub(super) use walk::{after, find};
+pub(super) use walk::{after, find, find_triple};
 
 use redstart_base::hash::HashSeed;
 use redstart_base::{copy, num};

@@ -141,6 +141,13 @@ impl ForwardListpack {
         self.add_to_count(2);
     }
 
+    /// Appends the two elements of `source` that start at `from` and end at `to`, without decoding them.
+    #[inline]
+    pub(crate) fn copy_pair(&mut self, source: ForwardListpackRef<'_>, from: Pos, to: Pos) {
+        self.bytes.extend_from_slice(&source.bytes[from.offset()..to.offset()]);
+        self.add_to_count(2);
+    }
+
     /// Inserts an element before position `at`, which may be the end.
     pub fn insert(&mut self, at: Pos, string: &[u8]) {
         self.insert_elem(at, Elem::parse(string));
@@ -420,6 +427,14 @@ impl<'a> ForwardListpackRef<'a> {
     #[inline]
     pub(crate) fn find_from(self, start: Pos, string: &[u8], step: usize) -> Option<Pos> {
         element::find(self.bytes, start.offset(), string, step).map(Pos::at)
+    }
+
+    /// Returns the position of the first group of three elements, from `start`, that `is_wanted` accepts. `is_wanted`
+    /// receives the positions of the group's first and last element.
+    #[inline(always)]
+    pub(crate) fn find_triple(self, start: Pos, mut is_wanted: impl FnMut(Pos, Pos) -> bool) -> Option<Pos> {
+        element::find_triple(self.bytes, start.offset(), |first, last| is_wanted(Pos::at(first), Pos::at(last)))
+            .map(Pos::at)
     }
 
     /// Iterates over the positions of all elements equal to `string`.

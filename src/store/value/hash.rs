@@ -134,8 +134,10 @@ impl Hash {
 
     /// Sets the value of a field and clears its TTL. Returns true if the field is new.
     pub fn set(&mut self, field: &[u8], value: &[u8], limits: &Limits) -> bool {
-        self.clear_expire(field);
-        self.set_value(field, value, limits)
+        self.try_set_in_listpack_ex(field, value, None, limits).unwrap_or_else(|| {
+            self.clear_expire(field);
+            self.set_value(field, value, limits)
+        })
     }
 
     /// Like [`set`](Hash::set), but keeps the field's TTL.
@@ -169,16 +171,32 @@ impl Hash {
 
     /// Like [`set`](Hash::set), but also sets the field's expire time.
     pub(crate) fn set_with_expire(&mut self, field: &[u8], value: &[u8], at: Millis, limits: &Limits) -> bool {
-        if let Hash::ListpackEx(listpack) = self
-            && may_pack(field.len(), value.len(), listpack.as_ref().bytes().len(), limits)
-            && listpack.as_ref().len() <= limits.hash_max_listpack_entries
-            && listpack.replace(field, value, at)
-        {
-            return false;
+        self.try_set_in_listpack_ex(field, value, Some(at), limits).unwrap_or_else(|| {
+            let is_new = self.set_value(field, value, limits);
+            self.set_expire(field, Some(at), limits.seed);
+            is_new
+        })
+    }
+
+    /// Sets a field's value and expire time with one search, and returns whether the field is new. Returns `None`,
+    /// without changing anything, unless the hash is a `ListpackEx` that can hold strings of these lengths.
+    #[inline(always)]
+    fn try_set_in_listpack_ex(
+        &mut self,
+        field: &[u8],
+        value: &[u8],
+        expire_at: Option<Millis>,
+        limits: &Limits,
+    ) -> Option<bool> {
+        let Hash::ListpackEx(listpack) = self else { return None };
+        if !may_pack(field.len(), value.len(), listpack.as_ref().bytes().len(), limits) {
+            return None;
         }
-        let is_new = self.set_value(field, value, limits);
-        self.set_expire(field, Some(at), limits.seed);
-        is_new
+        let is_new = listpack.set_with_expire(field, value, expire_at);
+        if listpack.as_ref().len() > limits.hash_max_listpack_entries {
+            self.convert_to_table(limits.seed);
+        }
+        Some(is_new)
     }
 
     /// Removes a field. Returns false if it did not exist.
@@ -464,7 +482,7 @@ impl<'a> HashRef<'a> {
     /// Returns true if any field has an expire time. In a small hash the search stops at the first such field.
     pub(crate) fn has_expiring_field(self) -> bool {
         match self {
-            HashRef::ListpackEx(listpack) => listpack.iter().any(|(_, _, at)| at.is_some()),
+            HashRef::ListpackEx(listpack) => listpack.expires_by(Millis(i64::MAX)),
             _ => self.first_expire().is_some(),
         }
     }
@@ -482,7 +500,11 @@ impl<'a> HashRef<'a> {
     /// Returns true if any field has expired at `now`.
     #[inline]
     pub(crate) fn is_due(self, now: Millis) -> bool {
-        self.expire_lower_bound().is_some_and(|at| at <= now) && self.first_expire().is_some_and(|at| at <= now)
+        let may_be_due = self.expire_lower_bound().is_some_and(|at| at <= now);
+        match self {
+            HashRef::ListpackEx(listpack) => may_be_due && listpack.expires_by(now),
+            _ => may_be_due,
+        }
     }
 
     /// Returns true if `field` has expired at `now`.
@@ -550,7 +572,8 @@ impl<'a> HashRef<'a> {
             HashRef::Table(table) => {
                 table.fields.random(rng).map(|(field, value)| (Elem::Str(field), Elem::Str(value)))
             }
-            HashRef::ListpackEx(_) | HashRef::TableAt(..) => self.iter().nth(rng.index(self.len())),
+            HashRef::ListpackEx(listpack) => listpack.nth(rng.index(self.len())),
+            HashRef::TableAt(..) => self.iter().nth(rng.index(self.len())),
         }
     }
 

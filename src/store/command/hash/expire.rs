@@ -196,6 +196,21 @@ impl<'a> ExpireUpdate<'a> {
         existed
     }
 
+    /// Like `apply` for each field, but searches a small hash only once if it can.
+    pub(super) fn apply_all(&mut self, hash: &mut Hash, mut fields: &[&'a [u8]]) {
+        while let [field, rest @ ..] = fields {
+            let record = |field, old: Option<_>| {
+                self.fields.extend(old.map(|_| field));
+                true
+            };
+            if !self.is_past && hash.try_set_expires_batched(fields, self.at, self.seed, record) {
+                return;
+            }
+            self.apply(hash, field);
+            fields = rest;
+        }
+    }
+
     /// Like `apply`, but first sets the field to `value`.
     pub(super) fn apply_with(&mut self, hash: &mut Hash, field: &'a [u8], value: &[u8], limits: &Limits) {
         if self.is_past {

@@ -14,13 +14,14 @@ use redstart_base::resp::Argv;
 
 use super::expire::ExpireUpdate;
 use super::fields::{FieldCommand, parse_expire_time, parse_fields, parse_fields_and_options};
-use super::{EXPIRES, HASH_SPEC, PERSISTED, REMOVED, SET_EVENT, delete_expired_fields, reply_elem};
+use super::{EXPIRES, HASH_SPEC, PERSISTED, REMOVED, SET_EVENT, delete_expired_fields, reply_elem, reply_optional};
 use crate::call::effects::Replicate;
 use crate::call::options::ExpireUnit;
 use crate::call::{Call, CmdError, CmdResult, RemovalMark};
 use crate::command::spec::*;
 use crate::keyspace::{Keyspace, event};
 use crate::value::Hash;
+use crate::value::hash::Lookup;
 
 const EXTENDED_SPEC: Spec =
     Spec { arity: -5, flags: WRITE.or(FAST), since: "8.0.0", complexity: "O(N) for N given fields.", ..HASH_SPEC };
@@ -106,17 +107,19 @@ fn hgetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     delete_expired_fields(&mut hash, key, fields.clone(), call);
     let mut update = time.at.map(|at| ExpireUpdate::new(at, seed, call));
     let mut persisted = Vec::new();
-    for field in fields {
-        let Some(value) = hash.as_ref().get(field) else {
-            call.reply.null();
-            continue;
-        };
-        reply_elem(call.reply, value);
-        if let Some(update) = &mut update {
+    if let Some(update) = update.as_mut().filter(|update| update.is_past()) {
+        // A repeated field must be reported as missing after its deletion.
+        for field in fields {
+            reply_optional(call.reply, hash.as_ref().get(field));
             update.apply(&mut hash, field);
-        } else if time.has_keyword && hash.as_ref().expire_at(field).is_some() {
-            hash.set_expire(field, None, seed);
-            persisted.push(field);
+        }
+    } else {
+        let mut lookup = Lookup::new(hash.as_ref(), fields.len(), seed);
+        fields.clone().for_each(|field| reply_optional(call.reply, lookup.get(field)));
+        if let Some(update) = &mut update {
+            update.apply_all(&mut hash, &fields.collect::<Vec<_>>());
+        } else if time.has_keyword {
+            persisted.extend(fields.filter(|field| hash.set_expire(field, None, seed)));
         }
     }
     let is_empty = hash.is_empty();

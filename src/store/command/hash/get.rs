@@ -4,7 +4,7 @@
 //!
 //! Counterpart in C Redis: `hgetCommand`, `genericHgetallCommand` and related functions.
 
-use super::{HASH_SPEC, read, reply_elem};
+use super::{HASH_SPEC, read, reply_elem, reply_optional};
 use crate::call::{Call, CmdResult};
 use crate::command::spec::*;
 use crate::ds::element::Elem;
@@ -35,10 +35,8 @@ pub(crate) const HGET: DataCommand = Command::new(
 
 fn hget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let field = call.arg(2);
-    match read(ks, call)?.and_then(|hash| hash.get(field)) {
-        Some(value) => reply_elem(call.reply, value),
-        None => call.reply.null(),
-    }
+    let value = read(ks, call)?.and_then(|hash| hash.get(field));
+    reply_optional(call.reply, value);
     Ok(())
 }
 
@@ -59,10 +57,7 @@ fn hmget(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let mut hash = read(ks, call)?.map(|hash| Lookup::new(hash, fields.len(), seed));
     call.reply.array(fields.len());
     for field in fields {
-        match hash.as_mut().and_then(|hash| hash.get(field)) {
-            Some(value) => reply_elem(call.reply, value),
-            None => call.reply.null(),
-        }
+        reply_optional(call.reply, hash.as_mut().and_then(|hash| hash.get(field)));
     }
     Ok(())
 }

@@ -103,7 +103,7 @@ fn hpersist(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     delete_expired_fields(&mut hash, key, fields.clone(), call);
     let (mut persisted, mut subkeys) = (0, Subkeys::new(call.fx.mask));
     for field in fields {
-        if hash.as_ref().expire_at(field).is_some() && hash.set_expire(field, None, seed) {
+        if hash.set_expire(field, None, seed) {
             persisted += 1;
             subkeys.add(field);
             call.reply.int(1);

@@ -10,7 +10,7 @@ use std::iter::zip;
 
 use redstart_base::bytes::is_same;
 
-use super::{Elem, head, skip};
+use super::{Elem, INT_LENS, head, skip};
 
 /// With fewer bytes or elements than these limits, stepping one element at a time is faster than trying to jump over
 /// equal-length elements with a fixed stride.
@@ -30,6 +30,7 @@ pub fn find(run: &[u8], mut at: usize, string: &[u8], step: usize) -> Option<usi
         at = match step {
             1 => probe.first(run, at, 1),
             2 => probe.first(run, at, 2),
+            3 if run.len() >= at + FEW_BYTES => probe.first_of_triples(run, at),
             3 => probe.first(run, at, 3),
             _ => probe.first(run, at, step),
         }?;
@@ -41,6 +42,60 @@ pub fn find(run: &[u8], mut at: usize, string: &[u8], step: usize) -> Option<usi
         at = skip_each(run, at, step);
     }
 }
+
+/// Returns the offset of the first group of three elements, from offset `at`, that `is_wanted` accepts. `is_wanted`
+/// receives the offsets of the group's first and last element.
+#[inline(always)]
+pub fn find_triple(run: &[u8], mut at: usize, mut is_wanted: impl FnMut(usize, usize) -> bool) -> Option<usize> {
+    /// A fixed stride must pass this many groups to make up for the mispredicted branch at its end.
+    const WORTHWHILE_GROUPS: usize = 8;
+    let mut single_steps = 0;
+    while at < run.len() {
+        let start = at;
+        let second = skip(&run[at..]);
+        let third = skip_each(run, at + second, 1) - at;
+        let stride = skip_each(run, at + third, 1) - at;
+        let has_same_lengths = |group: &[u8]| {
+            group.len() >= stride
+                && usize::from(LENS[usize::from(group[0])]) == second
+                && usize::from(LENS[usize::from(group[second])]) == third - second
+                && usize::from(LENS[usize::from(group[third])]) == stride - third
+        };
+        loop {
+            if is_wanted(at, at + third) {
+                return Some(at);
+            }
+            at += stride;
+            if !has_same_lengths(&run[at..]) {
+                break;
+            }
+        }
+        // While the lengths are irregular, try a stride ever more rarely.
+        single_steps = if at - start >= WORTHWHILE_GROUPS * stride { 0 } else { 4 * single_steps + 4 };
+        for _ in 0..single_steps {
+            if at >= run.len() {
+                return None;
+            }
+            let last = skip_each(run, at, 2);
+            if is_wanted(at, last) {
+                return Some(at);
+            }
+            at = skip_each(run, last, 1);
+        }
+    }
+    None
+}
+
+/// The encoded length of an element by its first byte, or 0 if that byte does not determine it.
+static LENS: [u8; 256] = {
+    let mut lens = INT_LENS;
+    let mut head = 0;
+    while head < 0xc0 {
+        lens[head as usize] = if head < 0x80 { 1 } else { head - 0x7f };
+        head += 1;
+    }
+    lens
+};
 
 /// A cheap prefilter for a listpack search. It holds the first byte of the wanted element, and two more bytes in which
 /// other elements are likely to differ. Only elements that match these bytes are compared in full.
@@ -92,6 +147,14 @@ impl Probe {
             at = skip_each(run, at, step);
         }
         Some(at)
+    }
+
+    /// Like `first` with a step of 3, for a long run.
+    #[inline(never)]
+    fn first_of_triples(self, run: &[u8], at: usize) -> Option<usize> {
+        let Some(pair) = self.pair else { return find_triple(run, at, |at, _| run[at] == self.head) };
+        let pairs = run.get(self.distance..)?;
+        find_triple(run, at, |at, _| pairs.get(at..at + 2).is_some_and(|own| own == pair) && run[at] == self.head)
     }
 
     /// Skips elements that do not match this prefilter, jumping by a fixed stride for as long as they have equal
@@ -182,6 +245,32 @@ mod tests {
             5 => format!("/items/{:03}/{}/page", rng.below(30), rng.below(2)).into_bytes(),
             6 => (1_000_000_000_000 + (rng.below(3) << 16) + rng.below(3)).to_string().into_bytes(),
             _ => [vec![b'a'; 30], vec![b'a' + rng.below(2) as u8], vec![b'a'; 31 + rng.index(6)]].concat(),
+        }
+    }
+
+    #[test]
+    fn find_triple_visits_every_group_when_lengths_change() {
+        let mut rng = Rng::new(2);
+        for _ in 0..300 {
+            let (mut run, mut groups, mut kinds) = (Vec::new(), Vec::new(), [0; 3]);
+            for _ in 0..rng.index(150) {
+                if rng.below(20) == 0 {
+                    kinds[rng.index(3)] = rng.below(8);
+                }
+                let [first, _, last] = kinds.map(|kind| {
+                    let at = run.len();
+                    encode(&mut run, Elem::parse(&random_string(kind, &mut rng)));
+                    at
+                });
+                groups.push((first, last));
+            }
+            let (wanted, mut visited) = (rng.index(160), Vec::new());
+            let found = find_triple(&run, 0, |first, last| {
+                visited.push((first, last));
+                visited.len() > wanted
+            });
+            assert_eq!(found, groups.get(wanted).map(|group| group.0));
+            assert_eq!(visited, groups[..groups.len().min(wanted + 1)]);
         }
     }
 

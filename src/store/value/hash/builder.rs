@@ -28,7 +28,10 @@ impl HashBuilder {
     pub fn add(&mut self, field: Elem<'_>, value: Elem<'_>, expire_at: Option<Millis>, limits: &Limits) -> bool {
         if let Hash::Packed(pack) = &mut self.hash {
             let (field, value, number) = (field.canonical(), value.canonical(), pack.len() / 2);
-            if self.seen.insert(field, &limits.seed) && number < limits.hash_max_listpack_entries {
+            // A hash collision must not end the fast path, because every later field would then need a search.
+            let is_new = self.seen.insert(field, &limits.seed)
+                || pack.as_ref().find(field.to_bytes(&mut Default::default()), 2).is_none();
+            if is_new && number < limits.hash_max_listpack_entries {
                 let bytes = pack.as_ref().byte_len();
                 if !pack.as_ref().has_flag() && may_pack(field.str_len(), value.str_len(), bytes, limits) {
                     pack.push_pair([field, value]);
@@ -66,5 +69,24 @@ impl HashBuilder {
     pub fn finish(mut self) -> Hash {
         self.apply_expires();
         self.hash
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redstart_base::hash::HashSeed;
+
+    use super::*;
+
+    #[test]
+    fn hash_builder_keeps_appending_after_a_filter_collision() {
+        let limits = Limits::new(HashSeed::new(1));
+        let mut builder = HashBuilder::new(0, &limits);
+        builder.seen.insert(Elem::Int(5), &limits.seed);
+        for number in 0..20 {
+            assert!(builder.add(Elem::Int(number), Elem::Int(1), Some(Millis(number)), &limits));
+        }
+        assert_eq!(builder.expires.len(), 20);
+        assert!(!builder.add(Elem::Int(5), Elem::Int(1), None, &limits));
     }
 }

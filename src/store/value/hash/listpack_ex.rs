@@ -1,7 +1,8 @@
 //! `ListpackEx`: a small hash with field TTLs, stored as a `ForwardListpack` of (field, value, expire time) triples.
 //!
-//! Expire times are stored relative to a lower bound in the header. One takes a single byte if it equals the bound, at
-//! most four bytes within two hours of it, and at most five within 24 days.
+//! Expire times are stored relative to a base time in the header. One takes a single byte if it equals the base, at
+//! most four bytes within two hours of it, and at most five within 24 days. The base is the header's lower bound on the
+//! expire times, or slightly earlier, so that the expiry of one field need not encode all other times again.
 //!
 //! Invariants: the first element is the [`Head`], followed by complete triples in insertion order. No expire time is
 //! earlier than the header's `bound`, so TTLs need no checking before that time. The hash keeps this encoding after its
@@ -13,14 +14,15 @@
 //! head | field | value | expiry | field | value | expiry | ...
 //!
 //! head     lower bound in ms (8); id of the hash's timing wheel record (2), if it has one; a zero byte if that
-//!          record fires after the bound and has not been rescheduled yet; numbers are little endian
-//! expiry   an empty string for no TTL, or an integer: ms after the bound
+//!          record fires after the bound and has not been rescheduled yet; ms from the base to the bound (4), unless
+//!          they are equal; numbers are little endian
+//! expiry   an empty string for no TTL, or an integer: ms after the base
 //! ```
 
 use redstart_base::hash::HashSeed;
 use redstart_base::millis::Millis;
 
-use crate::ds::element::{Elem, Pos};
+use crate::ds::element::{Elem, Pos, encoded_len};
 use crate::ds::pack::{self, ForwardListpack, ForwardListpackRef, Index};
 
 const NO_TTL: Elem<'static> = Elem::Str(b"");
@@ -28,6 +30,12 @@ const NO_TTL: Elem<'static> = Elem::Str(b"");
 const NEVER: Millis = Millis(i64::MAX);
 /// The value of `now` that makes all fields visible, including expired ones.
 const IGNORE_TTL: Millis = Millis(i64::MIN);
+/// Up to this many expired fields are removed in place. For more, copying the other fields is faster.
+const REMOVED_IN_PLACE_MAX: usize = 8;
+/// The base time may be earlier than the bound by `1 / LAG_SHARE` of the mean stored time, which lengthens few
+/// encodings. With fewer than `LAG_FIELDS_MIN` TTLs, storing the lag would cost more than it saves.
+const LAG_SHARE: u64 = 5;
+const LAG_FIELDS_MIN: u64 = 16;
 
 #[derive(Clone, Debug)]
 pub struct ListpackEx(ForwardListpack);
@@ -49,23 +57,31 @@ struct Head {
     /// Whether the timing wheel record fires later than `bound`, because an earlier expire time was set after the
     /// record was scheduled.
     is_late: bool,
+    /// The milliseconds by which the base time is earlier than `bound`.
+    lag: u32,
 }
 
 impl Head {
+    /// The maximum length without the lag.
     const LEN: usize = 11;
 
     fn read(elem: Elem<'_>) -> Head {
         let Elem::Str(bytes) = elem else { unreachable!("the head is a string") };
+        let (bytes, lag) = match bytes.split_last_chunk() {
+            Some((rest, lag)) if bytes.len() > Head::LEN => (rest, u32::from_le_bytes(*lag)),
+            _ => (bytes, 0),
+        };
         let (bound, record) = bytes.split_first_chunk().expect("the head begins with the bound");
         Head {
             bound: Millis(i64::from_le_bytes(*bound)),
             record: record.first_chunk().map(|id| u16::from_le_bytes(*id)),
             is_late: bytes.len() == Head::LEN,
+            lag,
         }
     }
 
     fn write(self, pack: &mut ForwardListpack) {
-        let mut bytes = [0; Head::LEN];
+        let mut bytes = [0; Head::LEN + 4];
         bytes[..8].copy_from_slice(&self.bound.0.to_le_bytes());
         bytes[8..10].copy_from_slice(&self.record.unwrap_or(0).to_le_bytes());
         let len = match self.record {
@@ -73,21 +89,26 @@ impl Head {
             Some(_) if self.is_late => Head::LEN,
             Some(_) => 10,
         };
-        let elem = Elem::Str(&bytes[..len]);
+        bytes[len..len + 4].copy_from_slice(&self.lag.to_le_bytes());
+        let elem = Elem::Str(&bytes[..if self.lag == 0 { len } else { len + 4 }]);
         match pack.as_ref().first() {
             Some(at) => pack.replace_elem(at, elem),
             None => pack.push_elem(elem),
         }
     }
 
-    /// Encodes an expire time as milliseconds after the lower bound in this header. The subtraction wraps, so every
-    /// time is representable.
+    fn base(self) -> i64 {
+        self.bound.0.wrapping_sub(self.lag.into())
+    }
+
+    /// Encodes an expire time as milliseconds after the base time. The subtraction wraps, so every time is
+    /// representable.
     fn pack(self, expire_at: Option<Millis>) -> Elem<'static> {
-        expire_at.map_or(NO_TTL, |at| Elem::Int(at.0.wrapping_sub(self.bound.0)))
+        expire_at.map_or(NO_TTL, |at| Elem::Int(at.0.wrapping_sub(self.base())))
     }
 
     fn unpack(self, expire_at: Elem<'_>) -> Option<Millis> {
-        expire_at.as_int().map(|after| Millis(self.bound.0.wrapping_add(after)))
+        expire_at.as_int().map(|after| Millis(self.base().wrapping_add(after)))
     }
 }
 
@@ -96,7 +117,7 @@ impl ListpackEx {
     pub(super) fn from_pairs(pairs: ForwardListpackRef<'_>, expires: &[(usize, Millis)]) -> ListpackEx {
         let mut pack = ForwardListpack::with_capacity(pairs.byte_len() + pairs.len() / 2 + 2 * Head::LEN);
         let bound = expires.iter().map(|(_, at)| *at).min().unwrap_or(NEVER);
-        let head = Head { bound, record: None, is_late: false };
+        let head = Head { bound, record: None, is_late: false, lag: 0 };
         head.write(&mut pack);
         let mut expires = expires.iter().peekable();
         for (i, (_, elem)) in pairs.iter().enumerate() {
@@ -141,24 +162,40 @@ impl ListpackEx {
         let found = self.as_ref().find(field);
         match found {
             Some(at) => self.0.replace(self.as_ref().advance(at, 1), value),
-            None => {
-                self.0.push(field);
-                self.0.push(value);
-                self.0.push_elem(NO_TTL);
-            }
+            None => self.push(field, value, NO_TTL),
         }
         found.is_none()
     }
 
-    /// Replaces the value and expire time of an existing field. Returns false, without changing anything, if the field
-    /// is missing or `at` is earlier than the header's lower bound on expire times.
-    pub(super) fn replace(&mut self, field: &[u8], value: &[u8], at: Millis) -> bool {
-        let (own, head) = (self.as_ref(), self.as_ref().head());
-        let Some(found) = (at >= head.bound).then(|| own.find(field)).flatten() else { return false };
-        let (value_at, expire_pos) = (own.advance(found, 1), own.advance(found, 2));
-        self.0.replace_elem(expire_pos, head.pack(Some(at)));
+    /// Sets the value of a field, and sets or clears its expire time. Returns true if the field is new.
+    pub(super) fn set_with_expire(&mut self, field: &[u8], value: &[u8], expire_at: Option<Millis>) -> bool {
+        self.lower_bound_to(expire_at);
+        let own = self.as_ref();
+        let expiry = own.head().pack(expire_at);
+        let Some(found) = own.find(field) else {
+            self.push(field, value, expiry);
+            return true;
+        };
+        let (value_at, expiry_at) = (own.advance(found, 1), own.advance(found, 2));
+        self.0.replace_elem(expiry_at, expiry);
         self.0.replace(value_at, value);
-        true
+        false
+    }
+
+    fn push(&mut self, field: &[u8], value: &[u8], expiry: Elem<'_>) {
+        let pair = [Elem::parse(field), Elem::parse(value)];
+        self.0.reserve(encoded_len(pair[0]) + encoded_len(pair[1]) + encoded_len(expiry));
+        self.0.push_pair(pair);
+        self.0.push_elem(expiry);
+    }
+
+    /// Ensures that the header's lower bound is not after `expire_at`. Returns true if that has moved the fields.
+    fn lower_bound_to(&mut self, expire_at: Option<Millis>) -> bool {
+        let earlier = expire_at.filter(|at| *at < self.as_ref().head().bound);
+        if let Some(bound) = earlier {
+            self.rewrite(bound, &[]);
+        }
+        earlier.is_some()
     }
 
     pub(super) fn remove(&mut self, field: &[u8]) -> bool {
@@ -171,14 +208,11 @@ impl ListpackEx {
 
     /// Sets or clears the expire time of a field. See `Hash::set_expire`.
     pub(super) fn set_expire(&mut self, field: &[u8], expire_at: Option<Millis>) -> bool {
-        if let Some(at) = expire_at
-            && at < self.as_ref().head().bound
-            && self.as_ref().find(field).is_some()
-        {
-            self.rewrite(at, |_, _| true);
+        let Some(mut found) = self.as_ref().find(field) else { return false };
+        if self.lower_bound_to(expire_at) {
+            found = self.as_ref().find(field).expect("the field was just found");
         }
-        let Some(field) = self.as_ref().find(field) else { return false };
-        let at = self.as_ref().advance(field, 2);
+        let at = self.as_ref().advance(found, 2);
         let had = self.0.as_ref().get(at) != NO_TTL;
         let elem = self.as_ref().head().pack(expire_at);
         self.0.replace_elem(at, elem);
@@ -218,38 +252,63 @@ impl ListpackEx {
     /// Removes expired fields like [`Hash::expire`](super::Hash::expire), and raises the header's lower bound to the
     /// earliest remaining expire time.
     pub(super) fn expire(&mut self, now: Millis, budget: &mut usize, mut each: impl FnMut(&[u8])) {
-        let mut first = NEVER;
-        self.rewrite(self.as_ref().head().bound, |field, expire_at| {
-            let Some(at) = expire_at else { return true };
-            if at <= now && *budget > 0 {
-                each(field.to_bytes(&mut Default::default()));
-                *budget -= 1;
-                return false;
+        if *budget == 0 {
+            return;
+        }
+        let (own, head) = (self.as_ref(), self.as_ref().head());
+        let (mut first, mut expired) = (NEVER, Vec::new());
+        let (mut remaining, mut stored_sum) = (0, 0u64);
+        own.find_by_expire(|field, expire_at| {
+            match expire_at {
+                Some(at) if at <= now && expired.len() < *budget => expired.push(field),
+                Some(at) => {
+                    first = first.min(at);
+                    remaining += 1;
+                    stored_sum = stored_sum.saturating_add(at.0.abs_diff(head.base()));
+                }
+                None => {}
             }
-            first = first.min(at);
-            true
+            false
         });
-        self.rewrite(first, |_, _| true);
+        *budget -= expired.len();
+        expired.iter().for_each(|field| each(own.pack.get(*field).to_bytes(&mut Default::default())));
+        let lag = first.0.abs_diff(head.base());
+        let keeps_base = expired.len() <= REMOVED_IN_PLACE_MAX
+            && remaining >= LAG_FIELDS_MIN
+            && lag <= stored_sum / remaining / LAG_SHARE;
+        match u32::try_from(lag) {
+            Ok(lag) if keeps_base => {
+                expired.iter().rev().for_each(|field| self.0.remove(*field, 3));
+                Head { bound: first, lag, ..head }.write(&mut self.0);
+            }
+            _ => self.rewrite(first, &expired),
+        }
+        self.0.shrink();
     }
 
-    /// Re-encodes the expire times relative to a new `bound`, dropping the fields for which `keep` returns false.
-    fn rewrite(&mut self, bound: Millis, mut keep: impl FnMut(Elem<'_>, Option<Millis>) -> bool) {
-        let old = self.as_ref().head();
-        let head = Head { bound, is_late: old.is_late || bound < old.bound, ..old };
-        let mut pack = ForwardListpack::with_capacity(self.0.as_ref().byte_len() + Head::LEN);
+    /// Encodes the expire times again, with `bound` as their base. Drops the fields at the ascending positions
+    /// `dropped`.
+    fn rewrite(&mut self, bound: Millis, mut dropped: &[Pos]) {
+        let (own, old) = (self.as_ref(), self.as_ref().head());
+        let head = Head { bound, is_late: old.is_late || bound < old.bound, lag: 0, ..old };
+        let mut pack = ForwardListpack::with_capacity(own.pack.byte_len() + Head::LEN);
         head.write(&mut pack);
-        for (field, value, expire_at) in self.as_ref().iter() {
-            if keep(field, expire_at) {
-                [field, value, head.pack(expire_at)].into_iter().for_each(|elem| pack.push_elem(elem));
+        own.pack.find_triple(own.first_field(), |field, expiry| {
+            if dropped.first() == Some(&field) {
+                dropped = &dropped[1..];
+            } else {
+                pack.copy_pair(own.pack, field, expiry);
+                pack.push_elem(head.pack(old.unpack(own.pack.get(expiry))));
             }
-        }
+            false
+        });
         self.0 = pack;
     }
 
     pub(super) fn set_wheel_record(&mut self, wheel_record: Option<(Millis, u16)>) {
-        let bound = self.as_ref().head().bound;
-        let is_late = wheel_record.is_some_and(|(at, _)| at > bound);
-        Head { bound, record: wheel_record.map(|(_, record)| record), is_late }.write(&mut self.0);
+        let head = self.as_ref().head();
+        let is_late = wheel_record.is_some_and(|(at, _)| at > head.bound);
+        Head { record: wheel_record.map(|(_, record)| record), is_late, ..head }.write(&mut self.0);
     }
 }
 
@@ -284,6 +343,28 @@ impl<'a> ListpackExRef<'a> {
         self.pack.find_from(self.first_field(), field, 3)
     }
 
+    /// Returns the position of the first field, expired or not, whose position and expire time `is_wanted` accepts.
+    #[inline(always)]
+    fn find_by_expire(self, mut is_wanted: impl FnMut(Pos, Option<Millis>) -> bool) -> Option<Pos> {
+        let head = self.head();
+        self.pack.find_triple(self.first_field(), |field, expiry| is_wanted(field, head.unpack(self.pack.get(expiry))))
+    }
+
+    /// Returns true if any field expires at or before `time`.
+    pub(super) fn expires_by(self, time: Millis) -> bool {
+        self.find_by_expire(|_, expire_at| expire_at.is_some_and(|at| at <= time)).is_some()
+    }
+
+    /// Returns the field and value at `index` among the unexpired fields.
+    pub(super) fn nth(self, index: usize) -> Option<(Elem<'a>, Elem<'a>)> {
+        let (head, mut visible) = (self.head(), 0);
+        let at = self.pack.find_triple(self.first_field(), |_, expiry| {
+            visible += usize::from(self.now == IGNORE_TTL || !is_hidden(head.unpack(self.pack.get(expiry)), self.now));
+            visible > index
+        })?;
+        Some((self.pack.get(at), self.pack.get(self.advance(at, 1))))
+    }
+
     /// Builds a temporary index of the fields for `lookups` expected lookups. Returns `None` if a linear search would
     /// be faster.
     pub(super) fn index(self, lookups: usize, seed: HashSeed) -> Option<Index<'a, 3>> {
@@ -305,7 +386,13 @@ impl<'a> ListpackExRef<'a> {
     }
 
     pub(super) fn get(self, field: &[u8]) -> Option<Elem<'a>> {
-        self.entry_at(self.find(field)?).map(|(value, _)| value)
+        self.entry(field).map(|(value, _)| value)
+    }
+
+    /// Returns the value and expire time of a field, or `None` if the field is missing or has expired.
+    #[inline]
+    pub(super) fn entry(self, field: &[u8]) -> Option<(Elem<'a>, Option<Millis>)> {
+        self.entry_at(self.find(field)?)
     }
 
     /// Returns the value and expire time of the field at position `at`, or `None` if the field has expired.

@@ -46,6 +46,7 @@ impl<'a> Lookup<'a> {
     /// Returns the optional expire time of a field, or `None` if the field does not exist.
     pub fn expire_at(&mut self, field: &[u8]) -> Option<Option<Millis>> {
         match self {
+            Lookup::Hash(HashRef::ListpackEx(listpack)) => listpack.entry(field).map(|(_, at)| at),
             Lookup::Hash(hash) => hash.contains(field).then(|| hash.expire_at(field)),
             Lookup::Pairs(index) => index.find(Elem::parse(field)).map(|_| None),
             Lookup::ListpackEx(listpack, index) => listpack.entry_at(index.find(Elem::parse(field))?).map(|(_, at)| at),

@@ -347,3 +347,39 @@ fn packed_table_converts_beyond_its_limits() {
         assert_eq!(pairs(copy.as_ref()), model);
     }
 }
+
+#[test]
+fn listpackex_expires_most_fields_in_place() {
+    let (limits, mut rng) = (limits(), Rng::new(8));
+    let (mut hash, mut model) = (Hash::default(), Model::new());
+    let mut add = |hash: &mut Hash, model: &mut Model, n: i64| {
+        let (field, at) = (format!("f{n}").into_bytes(), Millis(1_000 * n + rng.below(3_000) as i64));
+        assert!(hash.set_with_expire(&field, b"v", at, &limits));
+        model.insert(field, (b"v".to_vec(), Some(at)));
+    };
+    (0..200).for_each(|n| add(&mut hash, &mut model, n));
+    // A field that expires last is encoded differently after each change of the base time.
+    hash.set_with_expire(b"last", b"v", Millis(420_000), &limits);
+    model.insert(b"last".to_vec(), (b"v".to_vec(), Some(Millis(420_000))));
+    let stored_expiry = |hash: &Hash| {
+        let pack = ForwardListpackRef::new(hash.as_inline().unwrap().1);
+        let field = pack.find(b"last", 1).unwrap();
+        pack.get(pack.nth_from(field, 2).unwrap()).as_int()
+    };
+    let mut rewrites = 0;
+    for n in 0..200 {
+        let (now, before) = (Millis(1_000 * n), stored_expiry(&hash));
+        hash.expire(now, &mut 64, |field| assert!(model.remove(field).unwrap().1 <= Some(now)));
+        rewrites += usize::from(stored_expiry(&hash) != before);
+        let first = model.values().filter_map(|(_, at)| *at).min();
+        assert!(first > Some(now) && hash.as_ref().expire_lower_bound() == first);
+        let record = first.filter(|_| n % 2 == 0).map(|at| (at, n as u16));
+        hash.set_wheel_record(record);
+        assert_eq!(hash.as_ref().wheel_record(), record);
+        add(&mut hash, &mut model, 200 + n);
+        if n % 10 == 0 {
+            check_expires(&hash, &model, now.plus(5_000));
+        }
+    }
+    assert!((1..10).contains(&rewrites), "{rewrites}");
+}
