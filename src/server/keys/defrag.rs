@@ -98,7 +98,7 @@ impl Defrag {
     /// Starts a slab pass if the blocks outside the arenas are fragmented. No pass may be running.
     fn start_slab_pass_if_needed(&mut self, ks: &mut Keyspace, plan: &DefragSettings, used_memory: usize) {
         let before_last_pass = std::mem::take(&mut self.slab_bytes);
-        if !ks.dbs().iter().any(|db| db.entries.needs_walk()) {
+        if !ks.has_heap_values() {
             return;
         }
         let unused = slabs::unused_bytes();

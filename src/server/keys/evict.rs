@@ -176,7 +176,7 @@ pub(crate) fn active_policy(config: &Config) -> Option<Policy> {
 /// Returns true if the policy evicts keys and the dataset has some that it may evict.
 pub(crate) fn has_evictable_keys(ks: &Keyspace, config: &Config) -> bool {
     active_policy(config).is_some_and(|policy| {
-        ks.dbs().iter().any(|db| if policy.scope == KeyScope::All { !db.is_empty() } else { db.volatile() > 0 })
+        if policy.scope == KeyScope::All { ks.total_keys() > 0 } else { ks.total_volatile_keys() > 0 }
     })
 }
 

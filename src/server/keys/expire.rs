@@ -2,10 +2,11 @@
 //!
 //! Expiry runs in time slices, and expire times are stored in `ds::wheel`. Polling every database for its next expire
 //! time costs about as much as a short request, so it is not done in every event loop iteration, but only when
-//! something may have changed and some time has passed.
+//! something may have changed and some time has passed. Keys that expire within one `POLL_INTERVAL_MS` are deleted
+//! together, because a wake-up costs as much as deleting dozens of keys.
 //!
 //! Invariants: each slice has a bounded duration. Leftover work continues in the next iteration, which starts without
-//! sleeping. The event loop learns of a newly set expire time within `POLL_INTERVAL_MS`.
+//! sleeping. The deletion of a key begins within `POLL_INTERVAL_MS` of its expire time.
 //!
 //! Counterpart in C Redis: `activeExpireCycle`.
 
@@ -64,8 +65,8 @@ const CATCH_UP_NS_MAX: u64 = 100_000_000;
 const SWEEP_STEPS: usize = 512;
 const SWEEP_SHARE: u64 = 4;
 const SWEEP_NS_MAX: u64 = 10_000_000;
-/// Minimum time between two polls of the databases for their next expire time while commands run, in milliseconds. It
-/// equals one timing wheel slot. Each poll may cost an extra event loop iteration.
+/// Minimum time between two polls of the databases, in milliseconds, unless the first one has left work. It equals one
+/// timing wheel slot. Each poll may cost an extra event loop iteration.
 const POLL_INTERVAL_MS: u64 = 16;
 /// Interval for polling the databases for their next expire time when no command has run. Polling is still needed,
 /// because the clock may have been set back or keys may have been loaded.
@@ -113,6 +114,16 @@ impl Expiry {
         }
     }
 
+    /// Returns the milliseconds until the next poll of the databases, or `None` if no poll is foreseen.
+    #[inline]
+    fn ms_until_poll(&self, now: Millis, age_ms: u64, activity: Activity) -> Option<u64> {
+        let earliest = POLL_INTERVAL_MS.saturating_sub(age_ms);
+        if self.activity != activity {
+            return Some(earliest);
+        }
+        self.next.map(|at| earliest.max(at.since(now).max(0) as u64))
+    }
+
     fn ms_since_expiry_poll(&self, clock: &Clock) -> u64 {
         (clock.mono_us() / 1000).saturating_sub(self.polled_ms)
     }
@@ -124,10 +135,8 @@ impl Server {
     pub fn expire_when_due(&mut self) {
         let expiry = &self.expiry;
         let age = self.expiry.ms_since_expiry_poll(&self.clock);
-        let is_due = expiry.next.is_some_and(|at| at <= self.clock.now());
-        let outdated =
-            age >= POLL_INTERVAL_MS && (age >= IDLE_POLL_INTERVAL_MS || expiry.activity != self.activity_counters());
-        if expiry.cut_short || expiry.sweeping || is_due || outdated {
+        let is_due = expiry.ms_until_poll(self.clock.now(), age, self.activity_counters()) == Some(0);
+        if expiry.cut_short || expiry.sweeping || is_due || age >= IDLE_POLL_INTERVAL_MS {
             let is_postponed = expiry.postponed_until.is_some_and(|until| self.clock.steady() < until);
             if is_postponed && self.replication.is_at_loaded_position() {
                 self.expiry.polled_ms = self.clock.mono_us() / 1000;
@@ -143,13 +152,8 @@ impl Server {
 
     /// Returns the microseconds until the event loop must wake up for active expiry.
     pub fn next_expiry_us(&self) -> Option<u64> {
-        let until = |at: Millis| at.since(self.clock.now()).max(0) as u64 * 1000;
-        let next = self.expiry.next.map(until);
-        if self.expiry.activity == self.activity_counters() {
-            return next;
-        }
-        let poll_us = POLL_INTERVAL_MS.saturating_sub(self.expiry.ms_since_expiry_poll(&self.clock)) * 1000;
-        Some(next.map_or(poll_us, |next| next.min(poll_us)))
+        let age = self.expiry.ms_since_expiry_poll(&self.clock);
+        self.expiry.ms_until_poll(self.clock.now(), age, self.activity_counters()).map(|ms| ms * 1000)
     }
 
     fn activity_counters(&self) -> Activity {
@@ -196,5 +200,24 @@ impl Server {
             self.stats.expire_slices_cut += self.expiry.cut_short as u64;
             self.diagnostics.record_work(&self.config, Cause::Expiry, latency::EXPIRE_CYCLE, ticks_to_ns(spent) / 1000);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expiry_polls_at_most_once_per_interval() {
+        let (idle, busy) = (Activity::default(), Activity { commands: 1, changes: 0 });
+        let wait = |next: Option<i64>, age_ms, activity| {
+            Expiry { next: next.map(Millis), ..Expiry::default() }.ms_until_poll(Millis(1_000), age_ms, activity)
+        };
+        assert_eq!(wait(Some(999), 1, idle), Some(POLL_INTERVAL_MS - 1));
+        assert_eq!(wait(Some(999), POLL_INTERVAL_MS, idle), Some(0));
+        assert_eq!(wait(Some(1_003), POLL_INTERVAL_MS, idle), Some(3));
+        assert_eq!(wait(Some(1_500), 0, idle), Some(500));
+        assert_eq!(wait(Some(1_500), 0, busy), Some(POLL_INTERVAL_MS));
+        assert_eq!(wait(None, 0, idle), None);
     }
 }

@@ -298,6 +298,12 @@ impl Table {
         self.len > split_point(self.buckets as usize) || self.len < merge_point(self.buckets as usize)
     }
 
+    /// Returns true if `rebalance` would split or merge buckets, unless resizing is paused.
+    pub(crate) fn needs_rebalance(&self) -> bool {
+        let buckets = self.buckets as usize;
+        self.len > 0 && self.len >= split_point(buckets) || self.len < merge_point(buckets)
+    }
+
     /// Presizes an empty table for `expected` entries, for loading a file of known size. Does nothing if the table is
     /// not empty.
     pub(crate) fn reserve(&mut self, expected: usize) {

@@ -79,7 +79,7 @@ impl Keyspace {
             _ if limit.bytes == 0 => u64::MAX,
             Some(KeyScope::All) => limit.bytes,
             Some(KeyScope::Volatile) => {
-                let volatile: usize = self.dbs.iter().map(|db| db.volatile()).sum();
+                let volatile = self.total_volatile_keys();
                 let persistent_share = 1.0 - volatile as f64 / self.total_keys().max(1) as f64;
                 limit.bytes.saturating_sub((used() as f64 * persistent_share) as u64)
             }

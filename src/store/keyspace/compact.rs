@@ -76,11 +76,10 @@ impl Keyspace {
         let Compaction { pass, unreclaimed, .. } = &mut self.compaction;
         unreclaimed.resize(self.dbs.len(), 0);
         for (db, unreclaimed) in unreclaimed.iter_mut().enumerate() {
-            let entries = &self.dbs[db].entries;
-            let (idle, used) = (entries.spare_bytes(), entries.small_bytes());
+            let (idle, used) = (self.dbs.spare_bytes_of(db), || self.dbs[db].entries.small_bytes());
             *unreclaimed = idle.min(*unreclaimed);
             let is_new = idle > *unreclaimed + *unreclaimed / 4;
-            if pass.is_none() && is_new && idle >= threshold.idle_bytes && idle * 100 >= used * threshold.percent {
+            if pass.is_none() && is_new && idle >= threshold.idle_bytes && idle * 100 >= used() * threshold.percent {
                 *pass = Some(Pass {
                     db,
                     cursor: 0,

@@ -14,12 +14,12 @@ pub use super::entries::compression::PassReason;
 
 impl Keyspace {
     pub fn set_compression_mode(&mut self, mode: CompressionMode) {
-        self.dbs.iter_mut().for_each(|db| db.entries.set_compression_mode(mode));
+        self.dbs.for_each(|db| db.entries.set_compression_mode(mode));
     }
 
     pub fn compression_stats(&self) -> CompressionStats {
         let mut stats = CompressionStats::default();
-        self.dbs.iter().for_each(|db| db.entries.add_compression_stats(&mut stats));
+        self.dbs.maintained().for_each(|(_, db)| db.entries.add_compression_stats(&mut stats));
         stats
     }
 
@@ -46,7 +46,7 @@ impl Keyspace {
 
     /// Compresses some of the collections that were left uncompressed because they were written often.
     pub fn compress_deferred(&mut self) {
-        self.dbs.iter_mut().for_each(|db| db.entries.compress_deferred());
+        self.dbs.for_each_maintained(|db| db.entries.compress_deferred());
     }
 
     /// Frees the dictionaries that no value uses, if they take over a twentieth of `maxmemory`. Otherwise only writes
@@ -54,18 +54,18 @@ impl Keyspace {
     pub fn limit_unused_dictionaries(&mut self) {
         let limit = self.settings.memory_limit.bytes;
         if limit > 0 && self.compression_stats().unused_memory > limit / 20 {
-            self.dbs.iter_mut().for_each(|db| db.entries.free_unused_dictionaries());
+            self.dbs.for_each_maintained(|db| db.entries.free_unused_dictionaries());
         }
     }
 
     /// Starts a conversion pass in each database whose dictionaries have changed.
     pub fn start_conversions(&mut self) {
-        self.dbs.iter_mut().for_each(|db| db.entries.start_conversion_if_needed());
+        self.dbs.for_each_maintained(|db| db.entries.start_conversion_if_needed());
     }
 
     /// Returns the most urgent conversion pass that is running, with the index of its database.
     pub fn conversion_pass(&self) -> Option<(PassReason, usize)> {
-        self.dbs.iter().enumerate().filter_map(|(index, db)| Some((db.entries.conversion_pass()?, index))).max()
+        self.dbs.maintained().filter_map(|(index, db)| Some((db.entries.conversion_pass()?, index))).max()
     }
 
     /// Converts the values of one bucket of a database. Returns true if its conversion pass continues.

@@ -65,7 +65,8 @@ impl Keyspace {
 
     /// Replaces the databases, which the caller has flushed, with those that an async load has filled.
     pub fn install_loaded(&mut self, loaded: Vec<Db>) {
-        for (index, (db, mut new)) in self.dbs.iter_mut().zip(loaded).enumerate() {
+        for (index, mut new) in (0..self.dbs.len()).zip(loaded) {
+            let db = &mut self.dbs[index];
             if !(db.is_empty() && new.is_empty()) {
                 self.changes.record_database(DbChange::Loaded(DbId(index as u32)));
             }
@@ -80,7 +81,7 @@ impl Keyspace {
     /// Hides the keys of exactly these hash slots in all databases, because another node serves them. Hidden keys are
     /// not listed, counted, evicted or actively expired. Commands that name such a key still find it.
     pub fn hide_slots(&mut self, slots: &[usize]) {
-        self.dbs.iter_mut().for_each(|db| db.entries.hide_slots(slots));
+        self.dbs.for_each(|db| db.entries.hide_slots(slots));
     }
 
     /// Presizes the table of a database for `expected` keys.
@@ -90,9 +91,7 @@ impl Keyspace {
 
     /// Performs up to `steps` deferred resizing steps in each table.
     pub fn rebalance_tables(&mut self, steps: usize) {
-        for db in self.dbs.iter_mut() {
-            db.entries.rebalance(steps);
-        }
+        self.dbs.for_each_maintained(|db| _ = db.entries.rebalance(steps));
     }
 
     /// Returns a random entry of a database. The key may have expired.

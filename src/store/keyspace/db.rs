@@ -122,6 +122,12 @@ impl Db {
         self.wheel.is_empty() && self.hashes.is_empty()
     }
 
+    /// Returns true if cron must visit this database, for resizing, value compression or the records of stream
+    /// producers.
+    pub(super) fn has_periodic_work(&self) -> bool {
+        self.entries.has_periodic_work() || !self.producer_streams.is_empty()
+    }
+
     /// Returns the number of hashes with field TTLs.
     pub fn expiring_hashes(&self) -> usize {
         self.hashes.hashes()

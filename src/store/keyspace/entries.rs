@@ -491,6 +491,11 @@ impl Entries {
         self.arrays > 0
     }
 
+    /// Returns true if the table has deferred resizing steps, or if values may be compressed.
+    pub(super) fn has_periodic_work(&self) -> bool {
+        self.table.needs_rebalance() || self.compression.is_some()
+    }
+
     /// Returns true if some entries own memory outside the arena, so that dropping must visit every entry.
     pub fn needs_walk(&self) -> bool {
         self.external_count > 0 || self.blocks.large_blocks() > 0

@@ -24,6 +24,7 @@ use redstart_base::rng::Rng;
 use super::Keyspace;
 use super::access::{AccessClock, LFU_INIT, Segment};
 use super::db::{Db, KeyScope};
+use super::db_list::DbList;
 use super::entry::EntryRef;
 use crate::call::DbId;
 use crate::ds::table::BucketDraws;
@@ -81,17 +82,19 @@ impl Eviction {
             *self = Eviction { policy: Some(policy), probation_share: 1.0, ..Eviction::default() };
         }
         let Keyspace { dbs, access, rng, eviction_history: history, .. } = ks;
-        if policy.scope == KeyScope::Volatile {
-            dbs.iter_mut().for_each(Db::prepare_sampling);
+        key.clear();
+        if policy.rank == Rank::Random {
+            return self.random_victim(dbs, policy.scope, rng, key);
         }
-        let evictable: usize = dbs.iter().map(|db| db.count(policy.scope).min(db.entries.visible_len())).sum();
+        if policy.scope == KeyScope::Volatile {
+            dbs.prepare_sampling();
+        }
+        let evictable: usize = dbs.with_keys().map(|(_, db)| evictable_in(db, policy.scope)).sum();
         if evictable == 0 {
             return None;
         }
-        key.clear();
-        let rounds = if policy.rank == Rank::Random { 0 } else { MAX_SAMPLING_ROUNDS };
-        for round in 1..=rounds {
-            for (i, db) in dbs.iter().enumerate().filter(|(_, db)| db.count(policy.scope) > 0) {
+        for round in 1..=MAX_SAMPLING_ROUNDS {
+            for (i, db) in dbs.with_keys().filter(|(_, db)| db.count(policy.scope) > 0) {
                 let weight = db.count(policy.scope) as f64 / evictable as f64 / SHARE_WINDOW;
                 db.sample(policy.scope, samples, &mut self.draws, rng, |entry| {
                     if db.entries.is_hidden(entry.key()) {
@@ -119,9 +122,7 @@ impl Eviction {
                 }
             }
         }
-        let (db, entry) = self.random_victim(dbs, policy.scope, rng)?;
-        key.extend_from_slice(entry.key());
-        Some(db)
+        self.random_victim(dbs, policy.scope, rng, key)
     }
 
     /// Removes and returns the best candidate of the segment that is `due`. Takes the other segment's best candidate
@@ -136,14 +137,31 @@ impl Eviction {
         Some((segment, self.pools[segment as usize].pop()?))
     }
 
-    /// Returns a random key, rotating through the databases.
-    fn random_victim<'a>(&mut self, dbs: &'a [Db], scope: KeyScope, rng: &mut Rng) -> Option<(DbId, EntryRef<'a>)> {
-        let rotation = (1..=dbs.len()).map(|step| (self.last_db + step) % dbs.len());
-        let (db, entry) =
-            rotation.filter(|i| dbs[*i].count(scope) > 0).find_map(|i| Some((i, random_in(&dbs[i], scope, rng)?)))?;
-        self.last_db = db;
-        Some((DbId(db as u32), entry))
+    /// Copies the name of a random key to `key`, and returns its database. Rotates through the databases.
+    fn random_victim(&mut self, dbs: &mut DbList, scope: KeyScope, rng: &mut Rng, key: &mut Vec<u8>) -> Option<DbId> {
+        let next_from = |dbs: &DbList, start| {
+            dbs.with_keys_from(start).find(|(_, db)| evictable_in(db, scope) > 0).map(|(index, _)| index)
+        };
+        for (mut start, last) in [(self.last_db + 1, usize::MAX), (0, self.last_db)] {
+            while let Some(index) = next_from(dbs, start).filter(|index| *index <= last) {
+                if scope == KeyScope::Volatile {
+                    dbs[index].prepare_sampling();
+                }
+                if let Some(entry) = random_in(&dbs[index], scope, rng) {
+                    key.extend_from_slice(entry.key());
+                    self.last_db = index;
+                    return Some(DbId(index as u32));
+                }
+                start = index + 1;
+            }
+        }
+        None
     }
+}
+
+/// Returns an upper bound on the number of keys in `scope` that are not hidden.
+fn evictable_in(db: &Db, scope: KeyScope) -> usize {
+    db.count(scope).min(db.entries.visible_len())
 }
 
 /// Returns a random key in `scope` that is not hidden.

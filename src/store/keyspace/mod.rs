@@ -159,8 +159,7 @@ pub struct Keyspace {
     scratch: Vec<u8>,
 }
 
-/// The number of databases allocated at startup. Each takes about 2 KB and is visited by periodic tasks 20 times per
-/// second.
+/// The number of databases allocated at startup. Each takes about 2 KB, and all periodic tasks visit it.
 const INITIAL_DATABASES: usize = 16;
 
 /// Thresholds for freeing a value on the background thread, as the number of `free` calls that the value needs.
@@ -212,7 +211,7 @@ impl Keyspace {
         self.settings.cluster = true;
         self.selectable_databases = databases;
         self.databases = self.databases.max(databases);
-        self.dbs.iter_mut().for_each(|db| db.entries.enable_slot_index(slot_of));
+        self.dbs.for_each(|db| db.entries.enable_slot_index(slot_of));
     }
 
     /// Returns true in a cluster that has only database 0, as a Redis cluster does.
@@ -556,12 +555,14 @@ impl Keyspace {
 
     /// Selects the databases that active expiry and the sweep for stale records visit.
     pub fn begin_expiry_poll(&mut self, now: Millis) {
-        self.dbs.activate_due(now, self.expires_actively());
+        if self.expires_actively() {
+            self.dbs.activate_due(now);
+        }
     }
 
     /// Returns when active expiry must run next, unless a command sets an earlier expire time.
     pub fn end_expiry_poll(&mut self, now: Millis) -> Option<Millis> {
-        self.dbs.deactivate(now, self.expires_actively())
+        self.dbs.deactivate(now).filter(|_| self.expires_actively())
     }
 
     fn expires_actively(&self) -> bool {
@@ -636,12 +637,15 @@ impl Keyspace {
     pub fn flush(&mut self, which: std::ops::Range<usize>, lazy: bool, fx: &mut Effects) -> u64 {
         which.clone().for_each(|index| self.changes.record_database(DbChange::Flushed(DbId(index as u32))));
         let mut removed = 0;
-        for db in &mut (*self.dbs)[which] {
+        for index in which {
+            let db = &self.dbs[index];
             if db.is_empty() && db.wheel_is_empty() {
-                db.entries.reset_compression();
+                if db.has_periodic_work() {
+                    self.dbs[index].entries.reset_compression();
+                }
                 continue;
             }
-            let gone = db.take();
+            let gone = self.dbs[index].take();
             self.restored_since_flush = 0;
             removed += gone.len() as u64;
             if !lazy && gone.len() <= SYNC_FREE_KEYS && !gone.entries.needs_walk() {
@@ -655,29 +659,39 @@ impl Keyspace {
 
     /// Returns true if any database has a hash with field TTLs.
     pub fn has_expiring_hashes(&self) -> bool {
-        self.dbs.iter().any(|db| db.expiring_hashes() > 0)
+        self.dbs.with_keys().any(|(_, db)| db.expiring_hashes() > 0)
     }
 
     pub fn has_arrays(&self) -> bool {
-        self.dbs.iter().any(|db| db.entries.has_arrays())
+        self.dbs.with_keys().any(|(_, db)| db.entries.has_arrays())
     }
 
     pub fn total_keys(&self) -> usize {
-        self.dbs.iter().map(Db::len).sum()
+        self.dbs.totals().keys
+    }
+
+    /// Returns the number of keys with a TTL in all databases.
+    pub fn total_volatile_keys(&self) -> usize {
+        self.dbs.totals().volatile
+    }
+
+    /// Returns true if any entry owns memory outside the arenas.
+    pub fn has_heap_values(&self) -> bool {
+        self.dbs.totals().with_heap_values > 0
     }
 
     /// Pauses or resumes table resizing and updates of the keys' LRU/LFU bits, to limit copy-on-write while a forked
     /// child is running.
     pub fn set_fork_child_active(&mut self, active: bool) {
         self.settings.freeze_access = active;
-        self.dbs.iter_mut().for_each(|db| db.entries.set_resize_paused(active));
+        self.dbs.for_each(|db| db.entries.set_resize_paused(active));
     }
 
     /// Returns the allocated but unused bytes in all arenas, including the arenas of values. These bytes are subtracted
     /// from the allocator's count of used memory.
     #[inline]
     pub fn spare_bytes(&self) -> usize {
-        self.dbs.iter().map(|db| db.entries.spare_bytes()).sum()
+        self.dbs.totals().spare_bytes
     }
 }
 

@@ -19,7 +19,7 @@ impl Keyspace {
 
     /// Returns the number of stored keys of a slot in all databases.
     pub fn count_in_slot(&self, slot: Slot) -> usize {
-        self.dbs().iter().map(|db| db.entries.count_in_slot(slot.index())).sum()
+        self.dbs.with_keys().map(|(_, db)| db.entries.count_in_slot(slot.index())).sum()
     }
 
     pub fn stored_keys_in_slot(&self, db: DbId, slot: Slot, count: usize) -> Vec<Box<[u8]>> {

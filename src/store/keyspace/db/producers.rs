@@ -28,6 +28,10 @@ pub(super) struct ProducerStreams {
 }
 
 impl ProducerStreams {
+    pub(super) fn is_empty(&self) -> bool {
+        self.key_hashes.is_empty()
+    }
+
     /// Adds a value that is about to be stored under the key with this hash, if it belongs in the index.
     #[inline]
     pub(super) fn adopt(&mut self, value: &NewValue<'_>, hash: u64) {
@@ -79,11 +83,11 @@ impl Keyspace {
 
     /// Returns true if any database has a stream whose producer state must be saved.
     pub fn has_stream_producers(&self) -> bool {
-        self.dbs.iter().any(Db::has_stream_producers)
+        self.dbs.maintained().any(|(_, db)| db.has_stream_producers())
     }
 
     /// Removes a bounded number of expired producer records. Nothing is propagated: each replica expires its own.
     pub fn expire_producer_records(&mut self, now: Millis) {
-        self.dbs.iter_mut().for_each(|db| db.expire_producer_records(now));
+        self.dbs.for_each_maintained(|db| db.expire_producer_records(now));
     }
 }
