@@ -198,25 +198,24 @@ pub(super) fn head(elem: Elem<'_>, head: &mut Head) -> usize {
 
 #[inline]
 fn int_head(value: i64, head: &mut Head) -> usize {
-    let width = match value {
-        0..=127 => {
-            head[0] = value as u8;
-            return 1;
-        }
-        -4096..=4095 => {
-            let bits = value as u16 & 0x1fff;
-            head[0] = 0xc0 | (bits >> 8) as u8;
-            head[1] = bits as u8;
-            return 2;
-        }
-        -0x8000..=0x7fff => 2,
-        -0x80_0000..=0x7f_ffff => 3,
-        -0x8000_0000..=0x7fff_ffff => 4,
-        _ => 8,
-    };
-    head[0] = if width == 8 { 0xf4 } else { 0xef + width as u8 };
+    let (first, len) = int_encoding(value);
+    head[0] = first;
     head[1..].copy_from_slice(&value.to_le_bytes());
-    1 + width
+    len
+}
+
+/// Returns the first byte and the length of an integer's encoding. The other bytes are the lowest bytes of the value,
+/// in little-endian order.
+#[inline(always)]
+fn int_encoding(value: i64) -> (u8, usize) {
+    match value {
+        0..=127 => (value as u8, 1),
+        -4096..=4095 => (0xc0 | (value >> 8) as u8 & 0x1f, 2),
+        -0x8000..=0x7fff => (0xf1, 3),
+        -0x80_0000..=0x7f_ffff => (0xf2, 4),
+        -0x8000_0000..=0x7fff_ffff => (0xf3, 5),
+        _ => (0xf4, 9),
+    }
 }
 
 /// Returns the header byte and payload of an element with a one-byte header, which is the common case.
@@ -236,7 +235,7 @@ pub(crate) fn encoded_len(elem: Elem<'_>) -> usize {
         Elem::Str(string) if string.len() < SHORT => 1 + string.len(),
         Elem::Str(string) if string.len() < MIDDLE => 2 + string.len(),
         Elem::Str(string) => LONG_HEAD + string.len(),
-        Elem::Int(value) => int_head(value, &mut [0; 9]),
+        Elem::Int(value) => int_encoding(value).1,
     }
 }
 
@@ -246,23 +245,32 @@ pub(crate) fn encode(out: &mut Vec<u8>, elem: Elem<'_>) {
     if let Some((head, string)) = short(elem) {
         return copy::append_short(out, head, string);
     }
-    encode_long(out, elem);
+    match elem {
+        Elem::Int(value) => encode_wide_int(out, value),
+        Elem::Str(string) => encode_long_string(out, string),
+    }
 }
 
 #[inline(never)]
-fn encode_long(out: &mut Vec<u8>, elem: Elem<'_>) {
-    let mut buf = [0; 9];
-    let len = head(elem, &mut buf);
-    if out.capacity() - out.len() >= buf.len() {
-        // A fixed-size copy avoids a call to `memcpy`.
-        out.extend_from_slice(&buf);
-        out.truncate(out.len() - buf.len() + len);
+fn encode_wide_int(out: &mut Vec<u8>, value: i64) {
+    let ((first, len), start) = (int_encoding(value), out.len());
+    if out.capacity() - start >= size_of::<Head>() {
+        // Fixed-size writes from registers avoid a call to `memcpy`, and a store-forwarding stall on a temporary buffer.
+        out.push(first);
+        out.extend_from_slice(&value.to_le_bytes());
+        out.truncate(start + len);
     } else {
-        out.extend_from_slice(&buf[..len]);
+        out.push(first);
+        out.extend_from_slice(&value.to_le_bytes()[..len - 1]);
     }
-    if let Elem::Str(string) = elem {
-        copy::append(out, string);
-    }
+}
+
+#[inline(never)]
+fn encode_long_string(out: &mut Vec<u8>, string: &[u8]) {
+    let mut buf = Head::default();
+    let len = head(Elem::Str(string), &mut buf);
+    buf[..len].iter().for_each(|byte| out.push(*byte));
+    copy::append(out, string);
 }
 
 /// Decodes the element at the start of `bytes`. Returns it with its encoded length, or `None` if it is invalid or
@@ -321,6 +329,15 @@ pub(super) fn skip(bytes: &[u8]) -> usize {
             len => usize::from(len),
         },
     }
+}
+
+/// Returns true if one of every `step` elements of `run` has the encoding `encoded`.
+#[cold]
+pub(crate) fn contains_encoded(mut run: &[u8], encoded: &[u8], step: usize) -> bool {
+    while !run.is_empty() && !run.starts_with(encoded) {
+        (0..step).for_each(|_| run = &run[skip(run)..]);
+    }
+    !run.is_empty()
 }
 
 /// The encoded lengths of multi-byte integers, indexed by header byte. Without a table the compiler emits a long chain

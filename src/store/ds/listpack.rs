@@ -99,7 +99,12 @@ fn write_backlen(dst: &mut [u8], len: usize) {
 /// Returns the size of an element in a listpack, including its back-length.
 #[inline]
 pub(crate) fn element_len(elem: Elem<'_>) -> usize {
-    let len = element::encoded_len(elem);
+    with_backlen(element::encoded_len(elem))
+}
+
+/// Returns the size in a listpack of an element whose encoding has `len` bytes.
+#[inline]
+pub(crate) fn with_backlen(len: usize) -> usize {
     len + backlen_width(len)
 }
 

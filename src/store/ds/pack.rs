@@ -71,7 +71,7 @@ impl ForwardListpack {
     }
 
     /// Wraps a buffer that holds space for the header followed by `count` encoded elements, and writes the header.
-    pub(super) fn with_count(bytes: Vec<u8>, count: usize) -> ForwardListpack {
+    pub(crate) fn with_count(bytes: Vec<u8>, count: usize) -> ForwardListpack {
         let mut pack = ForwardListpack { bytes };
         pack.set_header(0);
         pack.set_count(count);

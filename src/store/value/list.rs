@@ -181,7 +181,13 @@ impl List {
     }
 
     /// Appends all elements of `more`, as if each were pushed on the right.
-    pub(crate) fn append(&mut self, more: ForwardListpackRef<'_>, limits: &Limits) {
+    pub(crate) fn append(&mut self, more: ForwardListpack, limits: &Limits) {
+        let bytes = more.as_ref().byte_len();
+        if self.is_empty() && bytes < limits.list_packed_threshold && may_pack(more.len(), bytes, limits) {
+            *self = List::Packed(more);
+            return;
+        }
+        let more = more.as_ref();
         if let List::Packed(pack) = self {
             let bytes = more.run().len();
             if may_pack(pack.len() + more.len(), pack.as_ref().byte_len() + bytes, limits) {

@@ -12,6 +12,7 @@
 //! Counterpart in C Redis: the `setType...` functions of `t_set.c`.
 
 mod batch;
+mod load;
 
 use std::collections::BTreeSet;
 

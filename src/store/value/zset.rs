@@ -8,6 +8,7 @@
 //!
 //! Counterpart in C Redis: `zsetAdd`, `zsetDel`, `zsetRank` and related functions in `t_zset.c`.
 
+mod load;
 mod score;
 #[cfg(test)]
 mod tests;
@@ -234,10 +235,7 @@ impl ZsetBuilder {
     #[inline(always)]
     pub(crate) fn add_serialized(&mut self, member: Elem<'_>, score: Elem<'_>, limits: &Limits) -> Option<bool> {
         let mut buf = [0; 8];
-        let score = match score {
-            Elem::Int(whole) => (whole as f64, score::element(whole as f64, &mut buf)),
-            Elem::Str(string) => score::parse(string, &mut buf)?,
-        };
+        let score = score::from_printed(score, &mut buf)?;
         Some(self.add_encoded(member, score, limits))
     }
 

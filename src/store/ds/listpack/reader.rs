@@ -7,10 +7,11 @@
 
 use super::{AMBIGUOUS_LENGTHS, COUNT_UNKNOWN, END, MAX_BACKLEN_WIDTH, SHORT_COPY, backlen_width, write_backlen};
 use crate::ds::element::{self, Elem};
-use crate::ds::pack::{self, ForwardListpack, fill};
+use crate::ds::pack::ForwardListpack;
 
 type Checked<T> = Result<T, &'static str>;
 
+#[derive(Clone)]
 pub struct Reader<'a> {
     rest: &'a [u8],
     /// The number of elements that the listpack's header declares. In contrast, `count` is the number read so far.
@@ -59,33 +60,37 @@ impl<'a> Reader<'a> {
         Ok(Some(elem))
     }
 
+    /// Appends the canonical encoding of the next element to `out` and returns it, or returns `None` at the end. Equal
+    /// strings have equal encodings.
+    #[inline(always)]
+    pub(crate) fn copy_to<'o>(&mut self, out: &'o mut Vec<u8>) -> Checked<Option<&'o [u8]>>
+    where
+        'a: 'o,
+    {
+        let start = out.len();
+        if let Some(encoded) = self.rest.first_chunk::<SHORT_COPY>()
+            && let Some(len) = element::canonical_len(encoded)
+            && usize::from(encoded[len]) == len
+        {
+            out.extend_from_slice(encoded);
+            out.truncate(start + len);
+            (self.rest, self.count) = (&self.rest[len + 1..], self.count + 1);
+            return Ok(Some(&encoded[..len]));
+        }
+        let Some(elem) = self.read()? else { return Ok(None) };
+        element::encode(out, elem.canonical());
+        Ok(Some(&out[start..]))
+    }
+
     /// Converts all elements to a `ForwardListpack`. Calls `each` with the index and canonical encoding of every
-    /// element; equal strings have equal encodings.
+    /// element.
     #[inline(always)]
     pub(crate) fn into_pack(mut self, mut each: impl FnMut(usize, &[u8])) -> Checked<ForwardListpack> {
-        // A buffer as large as the input is enough. Re-encoding an element in its shortest form never grows it, because
-        // an encoded integer is smaller than its decimal string.
-        let (mut packed, mut at) = (vec![0; pack::HEADER + self.rest.len()], pack::HEADER);
-        loop {
-            let number = self.count;
-            let encoded = if let (Some(encoded), Some(dst)) =
-                (self.rest.first_chunk::<SHORT_COPY>(), packed[at..].first_chunk_mut())
-                && let Some(len) = element::canonical_len(encoded)
-                && usize::from(encoded[len]) == len
-            {
-                *dst = *encoded;
-                (self.rest, self.count) = (&self.rest[len + 1..], number + 1);
-                &encoded[..len]
-            } else {
-                let Some(elem) = self.read()?.map(Elem::canonical) else { break };
-                let dst = &mut packed[at..][..element::encoded_len(elem)];
-                fill(dst, elem);
-                dst
-            };
-            each(number, encoded);
-            at += encoded.len();
+        // The canonical encoding of an element is never longer than another one.
+        let mut packed = ForwardListpack::with_capacity(self.rest.len()).into_bytes();
+        while let Some(encoded) = self.copy_to(&mut packed)? {
+            each(self.count - 1, encoded);
         }
-        packed.truncate(at);
         Ok(ForwardListpack::with_count(packed, self.count))
     }
 }

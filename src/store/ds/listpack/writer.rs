@@ -61,10 +61,17 @@ impl<'a> Writer<'a> {
 
     /// Copies all encoded elements of `run`. Returns their number.
     #[inline(always)]
-    pub(crate) fn run(&mut self, mut run: &[u8]) -> usize {
-        let before = self.count;
-        while !run.is_empty() {
-            run = self.push_first(run);
+    pub(crate) fn run(&mut self, run: &[u8]) -> usize {
+        self.run_prefix(run, run.len())
+    }
+
+    /// Like `run`, for the first `len` bytes of `bytes`. The bytes after them allow fixed-size copies up to the end of
+    /// the run.
+    #[inline(always)]
+    pub(crate) fn run_prefix(&mut self, mut bytes: &[u8], len: usize) -> usize {
+        let (before, after) = (self.count, bytes.len() - len);
+        while bytes.len() > after {
+            bytes = self.push_first(bytes);
         }
         self.count - before
     }

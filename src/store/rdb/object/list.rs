@@ -37,7 +37,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
                     node::PLAIN => plain_node(source, &mut list, limits)?,
                     node::PACKED => {
                         let pack = listpack(source, VALUE, |reader| reader.into_pack(|_, _| ()))?;
-                        list.append(pack.as_ref(), limits);
+                        list.append(pack, limits);
                     }
                     other => return source.fail(Kind::BadNodeContainer(other)),
                 }

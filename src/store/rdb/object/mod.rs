@@ -14,6 +14,8 @@ mod list;
 mod set;
 mod stream;
 mod template;
+#[cfg(test)]
+mod tests;
 mod zset;
 
 pub(super) use template::Templates;
@@ -146,11 +148,18 @@ fn initial_capacity(count: u64) -> usize {
 fn packed_groups<R: Read, const N: usize>(
     source: &mut Source<R>,
     encoding: PackedEncoding,
-    mut each: impl FnMut([Elem<'_>; N]) -> packed::ParseResult<()>,
+    each: impl FnMut([Elem<'_>; N]) -> packed::ParseResult<()>,
 ) -> Result<bool> {
-    let mut digits = [0; MAX_DECIMAL_LEN];
-    let text = source.string()?;
-    let bytes = text.bytes(&mut digits);
+    let result = parse_groups(source.string()?.bytes(&mut [0; MAX_DECIMAL_LEN]), encoding, each);
+    result.map_err(|kind| source.error(kind))
+}
+
+/// Like `packed_groups`, for a string that has been read.
+fn parse_groups<const N: usize>(
+    bytes: &[u8],
+    encoding: PackedEncoding,
+    mut each: impl FnMut([Elem<'_>; N]) -> packed::ParseResult<()>,
+) -> std::result::Result<bool, Kind> {
     let (mut group, mut filled, mut fault) = ([Elem::Int(0); N], 0, Ok(()));
     let push = |element| {
         group[filled] = element;
@@ -164,9 +173,9 @@ fn packed_groups<R: Read, const N: usize>(
         PackedEncoding::Listpack(_) => packed::listpack(bytes, push),
         PackedEncoding::Zipmap => packed::zipmap(bytes, push),
     };
-    drop(text);
-    result.or_else(|reason| encoding.corrupt(source, reason))?;
-    fault.or_else(|reason| encoding.bad_element(source, reason))?;
+    let (value, encoding) = encoding.names();
+    result.map_err(|reason| Kind::CorruptEncoding { value, encoding, reason })?;
+    fault.map_err(|reason| Kind::BadElements { value, encoding, reason })?;
     Ok(filled == 0)
 }
 

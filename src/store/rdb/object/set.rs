@@ -6,40 +6,59 @@ use std::io::Read;
 
 use redstart_base::num::MAX_DECIMAL_LEN;
 
-use super::{PackedEncoding, each_string, initial_capacity, packed_elements, require_unique};
+use super::{PackedEncoding, check_element, initial_capacity, parse_groups, require_unique};
 use crate::ds::element::Elem;
 use crate::ds::intset::Intset;
+use crate::ds::listpack::Reader;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
-use crate::rdb::source::{Result, Source};
+use crate::rdb::source::{RdbString, Result, Source};
 use crate::value::{DupFilter, Limits, Set};
 
+const VALUE: &str = "Set";
+
 pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits) -> Result<Set> {
-    let mut set = Set::default();
     match code {
-        kind::SET => {
-            let count = source.count()?;
-            let mut seen = DupFilter::new(initial_capacity(count).min(limits.set_max_listpack_entries));
-            set = Set::sized(initial_capacity(count), limits);
-            each_string(source, count, "Set", |member| require_unique(set.fill(Elem::Str(member), &mut seen, limits)))?;
-        }
-        kind::SET_LISTPACK => {
-            let mut seen = DupFilter::new(0);
-            packed_elements(source, PackedEncoding::Listpack("Set"), |member| {
-                require_unique(set.fill(member, &mut seen, limits))
-            })?
-        }
+        kind::SET => from_strings(source, limits),
+        kind::SET_LISTPACK => from_listpack(source, limits),
         _ => {
-            let mut digits = [0; MAX_DECIMAL_LEN];
-            let ints = Intset::from_wire(source.string()?.bytes(&mut digits));
-            match ints {
-                Some(ints) => return Ok(Set::from_ints(ints, limits)),
-                None => {
-                    let reason = "invalid header or contents";
-                    return source.fail(Kind::CorruptEncoding { value: "Set", encoding: "intset", reason });
-                }
-            }
+            let ints = Intset::from_wire(source.string()?.bytes(&mut [0; MAX_DECIMAL_LEN]));
+            let reason = "invalid header or contents";
+            ints.map(|ints| Set::from_ints(ints, limits))
+                .ok_or_else(|| source.error(Kind::CorruptEncoding { value: VALUE, encoding: "intset", reason }))
         }
     }
-    Ok(set)
+}
+
+fn from_strings<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Set> {
+    let count = source.count()?;
+    let expected = initial_capacity(count);
+    let (mut set, mut seen) = (None, DupFilter::new(expected.min(limits.set_max_listpack_entries)));
+    for _ in 0..count {
+        let text = source.string()?;
+        let member = match &text {
+            RdbString::Int(value) => Elem::Int(*value),
+            RdbString::Slice(bytes) => Elem::Str(bytes),
+            RdbString::Buffer(bytes) => Elem::Str(bytes),
+        };
+        let set = set.get_or_insert_with(|| Set::sized_like(member, expected, limits));
+        let is_new = set.fill(member, &mut seen, limits);
+        drop(text);
+        check_element(source, VALUE, require_unique(is_new))?;
+    }
+    Ok(set.unwrap_or_default())
+}
+
+fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Set> {
+    let (text, mut digits) = (source.string()?, [0; MAX_DECIMAL_LEN]);
+    let bytes = text.bytes(&mut digits);
+    if let Some(set) = Reader::new(bytes).ok().and_then(|reader| Set::from_listpack(reader, limits)) {
+        return Ok(set);
+    }
+    let (mut set, mut seen) = (Set::default(), DupFilter::new(0));
+    let result = parse_groups(bytes, PackedEncoding::Listpack(VALUE), |[member]| {
+        require_unique(set.fill(member, &mut seen, limits))
+    });
+    drop(text);
+    result.map(|_| set).map_err(|kind| source.error(kind))
 }

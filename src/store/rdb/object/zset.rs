@@ -7,12 +7,13 @@
 use std::io::Read;
 
 use redstart_base::float;
+use redstart_base::num::MAX_DECIMAL_LEN;
 
 use super::{
-    ODD_ELEMENT_COUNT, PackedEncoding, check_element, initial_capacity, listpack, packed_pairs, require_unique,
+    ODD_ELEMENT_COUNT, PackedEncoding, check_element, initial_capacity, packed_pairs, parse_groups, require_unique,
 };
 use crate::ds::element::Elem;
-use crate::ds::pack::ForwardListpack;
+use crate::ds::listpack::Reader;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::packed::ParseResult;
@@ -50,22 +51,16 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     Ok(filling.finish())
 }
 
-/// Decodes a sorted set that was saved as a listpack. This specialized loop keeps each member and score in registers,
-/// and is an eighth faster than `packed_pairs`.
 fn from_listpack<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Zset> {
-    let (encoding, mut fault) = (PackedEncoding::Listpack(VALUE), Ok(()));
-    let (filling, are_pairs) = listpack(source, VALUE, |mut reader| {
-        let mut filling = ZsetBuilder::new(
-            Zset::Packed(ForwardListpack::with_capacity(reader.bytes_left())),
-            reader.capacity_hint() / 2,
-        );
-        while let Some(member) = reader.read()? {
-            let Some(score) = reader.read()? else { return Ok((filling, false)) };
-            fault = fault.and_then(|()| add_printed(&mut filling, member, score, limits));
-        }
-        Ok((filling, true))
-    })?;
-    fault.or_else(|reason| encoding.bad_element(source, reason))?;
+    let (text, mut digits) = (source.string()?, [0; MAX_DECIMAL_LEN]);
+    let bytes = text.bytes(&mut digits);
+    if let Some(zset) = Reader::new(bytes).ok().and_then(|reader| Zset::from_sorted_listpack(reader, limits)) {
+        return Ok(zset);
+    }
+    let (encoding, mut filling) = (PackedEncoding::Listpack(VALUE), ZsetBuilder::new(Zset::new(), 0));
+    let are_pairs = parse_groups(bytes, encoding, |[member, score]| add_printed(&mut filling, member, score, limits));
+    drop(text);
+    let are_pairs = are_pairs.map_err(|kind| source.error(kind))?;
     if are_pairs { Ok(filling.finish()) } else { encoding.corrupt(source, ODD_ELEMENT_COUNT) }
 }
 

@@ -22,6 +22,7 @@
 //!
 //! Counterpart in C Redis: the listpacks in `t_stream.c`.
 
+use std::convert::Infallible;
 use std::ops::Range;
 
 use super::id::StreamId;
@@ -53,7 +54,7 @@ pub struct Node {
     /// The size in bytes of the elements in the equivalent Redis listpack. It includes deleted entries, but not the
     /// counts of live and deleted entries at the start of the listpack.
     listpack: u32,
-    bytes: Vec<u8>,
+    pub(super) bytes: Vec<u8>,
 }
 
 /// The alternating fields and values of an entry to append.
@@ -158,6 +159,24 @@ impl Node {
         elements: impl Iterator<Item = Elem<'a>>,
         size_hint: usize,
     ) {
+        let Ok(_) = self.push_with(id, own, size_hint, |bytes| {
+            Ok::<_, Infallible>(elements.fold((0, 0), |(count, listpack), elem| {
+                element::encode(bytes, elem);
+                (count + 1, listpack + element_len(elem))
+            }))
+        });
+    }
+
+    /// Like `push`, but `write` appends the encoded elements, and returns their number and their size in a listpack.
+    /// Returns the length of the entry. If `write` fails, the caller must discard the node.
+    #[inline(always)]
+    pub(super) fn push_with<E>(
+        &mut self,
+        id: StreamId,
+        own: Option<usize>,
+        size_hint: usize,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<(usize, usize), E>,
+    ) -> Result<usize, E> {
         let start = self.bytes.len();
         let ms = id.ms.wrapping_sub(self.first.ms);
         let seq = id.seq.wrapping_sub(self.first.seq) as i64;
@@ -166,21 +185,19 @@ impl Node {
         write_varint(&mut self.bytes, own.map_or(0, |n| n as u64 + 1));
         write_varint(&mut self.bytes, ms);
         write_varint(&mut self.bytes, zigzag(seq));
-        let mut count = FIXED_ELEMENTS;
-        let mut listpack = int_len(SAME_FIELDS) + int_len(ms as i64) + int_len(seq);
+        let (mut count, mut listpack) = write(&mut self.bytes)?;
+        count += FIXED_ELEMENTS;
+        listpack += int_len(SAME_FIELDS) + int_len(ms as i64) + int_len(seq);
         if let Some(own) = own {
             listpack += int_len(own as i64);
             count += 1;
         }
-        for elem in elements {
-            element::encode(&mut self.bytes, elem);
-            listpack += element_len(elem);
-            count += 1;
-        }
         self.listpack += (listpack + int_len(count as i64)) as u32;
+        let len = self.bytes.len() - len_at.end;
         self.close_entry(len_at);
         self.live += 1;
         self.last = id;
+        Ok(len)
     }
 
     /// Writes the length of the last entry at both of its ends. `len_at` is the space reserved for the prefix.
@@ -214,7 +231,7 @@ impl Node {
     }
 
     #[inline(always)]
-    fn head(&self, at: usize) -> Head {
+    pub(super) fn head(&self, at: usize) -> Head {
         let (len, width) = read_varint(&self.bytes[at..]);
         let mut from = at + width;
         let mut take = || {
@@ -324,13 +341,13 @@ impl Node {
     }
 }
 
-struct Head {
-    id: StreamId,
+pub(super) struct Head {
+    pub id: StreamId,
     /// The number of fields stored in the entry, or `None` if it shares the node's field names (the master fields).
-    own: Option<usize>,
-    elements: usize,
-    elements_end: usize,
-    end: usize,
+    pub own: Option<usize>,
+    pub elements: usize,
+    pub elements_end: usize,
+    pub end: usize,
 }
 
 /// A borrowed view of a stream entry.
@@ -345,11 +362,6 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Returns true if the entry shares its node's field names (the master fields) instead of storing its own.
-    pub(super) fn has_node_fields(&self) -> bool {
-        self.names.is_some()
-    }
-
     /// Returns the encoded elements: only values, or alternating fields and values.
     pub(super) fn encoded(&self) -> &'a [u8] {
         self.elements

@@ -18,9 +18,9 @@
 //! Counterpart in C Redis: `streamValidateListpackIntegrity`, `streamIteratorGetID`.
 
 use super::id::StreamId;
-use super::node::{DELETED, FIXED_ELEMENTS, Node, SAME_FIELDS};
+use super::node::{DELETED, FIXED_ELEMENTS, Node, SAME_FIELDS, int_len};
 use crate::ds::element::Elem;
-use crate::ds::listpack::{self, Listpack, element_len};
+use crate::ds::listpack::{self, Listpack, element_len, with_backlen};
 
 /// The reason why a serialized node or stream was rejected.
 pub type Reason = &'static str;
@@ -35,16 +35,16 @@ impl Node {
             out.push(Elem::Int(0));
             let (mut at, end) = self.span();
             while at < end {
-                let (entry, next) = self.entry(at);
-                at = next;
-                let same = entry.has_node_fields();
-                out.push(Elem::Int(if same { SAME_FIELDS } else { 0 }));
-                out.push(Elem::Int(entry.id.ms.wrapping_sub(self.first.ms) as i64));
-                out.push(Elem::Int(entry.id.seq.wrapping_sub(self.first.seq) as i64));
-                if !same {
-                    out.push(Elem::Int(entry.fields as i64));
+                let head = self.head(at);
+                at = head.end;
+                out.push(Elem::Int(if head.own.is_none() { SAME_FIELDS } else { 0 }));
+                out.push(Elem::Int(head.id.ms.wrapping_sub(self.first.ms) as i64));
+                out.push(Elem::Int(head.id.seq.wrapping_sub(self.first.seq) as i64));
+                if let Some(fields) = head.own {
+                    out.push(Elem::Int(fields as i64));
                 }
-                let elements = FIXED_ELEMENTS + usize::from(!same) + out.run(entry.encoded());
+                let copied = out.run_prefix(&self.bytes[head.elements..], head.elements_end - head.elements);
+                let elements = FIXED_ELEMENTS + usize::from(head.own.is_some()) + copied;
                 out.push(Elem::Int(elements as i64));
             }
         });
@@ -68,15 +68,15 @@ impl Node {
     }
 
     fn read(first: StreamId, bytes: &[u8]) -> Result<Node, Reason> {
-        let mut reader = Reader { listpack: listpack::Reader::new(bytes)?, taken: Vec::new() };
+        let mut reader = Reader { listpack: listpack::Reader::new(bytes)?, last_id: None, last_len: 0 };
         let (live, deleted, fields) = (reader.count()?, reader.count()?, reader.count()?);
-        let mut node = Node::new(first, reader.take(fields)?.iter().copied(), bytes.len());
+        let names = (0..fields).map(|_| reader.element()).collect::<Result<Vec<_>, _>>()?;
+        let mut node = Node::new(first, names.into_iter(), bytes.len());
         if reader.int()? != 0 {
             return Err("the master entry (header) of a stream node has no terminator");
         }
-        let mut last = None;
         for _ in 0..live + deleted {
-            reader.entry(&mut node, fields, &mut last)?;
+            reader.entry(&mut node, fields)?;
         }
         if reader.listpack.read()?.is_some() {
             return Err("a stream node has extra elements after its last entry");
@@ -93,23 +93,21 @@ const TRUNCATED: Reason = "an entry is truncated";
 
 struct Reader<'a> {
     listpack: listpack::Reader<'a>,
-    /// The elements returned by the last call to [`Reader::take`].
-    taken: Vec<Elem<'a>>,
+    /// The id of the last live entry.
+    last_id: Option<StreamId>,
+    /// The length of that entry in the node, which is an estimate for the next one.
+    last_len: usize,
 }
 
 impl<'a> Reader<'a> {
     #[inline(always)]
-    fn take(&mut self, count: usize) -> Result<&[Elem<'a>], Reason> {
-        self.taken.clear();
-        for _ in 0..count {
-            self.taken.push(self.listpack.read()?.ok_or(TRUNCATED)?);
-        }
-        Ok(&self.taken)
+    fn element(&mut self) -> Result<Elem<'a>, Reason> {
+        self.listpack.read()?.ok_or(TRUNCATED)
     }
 
     #[inline(always)]
     fn int(&mut self) -> Result<i64, Reason> {
-        self.listpack.read()?.ok_or(TRUNCATED)?.as_int().ok_or("a stream entry header element is not an integer")
+        self.element()?.as_int().ok_or("a stream entry header element is not an integer")
     }
 
     /// Reads an item count. Each item needs at least one listpack element, so a count too large for the remaining bytes
@@ -120,27 +118,34 @@ impl<'a> Reader<'a> {
         if count > self.listpack.bytes_left() / 2 { Err("a count exceeds the remaining elements") } else { Ok(count) }
     }
 
-    /// Reads the next entry and appends it to `node`, unless it is deleted. `last` is the greatest live id so far.
+    /// Reads the next entry and appends it to `node`, unless it is deleted.
     #[inline(always)]
-    fn entry(&mut self, node: &mut Node, fields: usize, last: &mut Option<StreamId>) -> Result<(), Reason> {
+    fn entry(&mut self, node: &mut Node, fields: usize) -> Result<(), Reason> {
         let (flags, ms, seq) = (self.int()?, self.int()?, self.int()?);
         let id = StreamId { ms: node.first.ms.wrapping_add(ms as u64), seq: node.first.seq.wrapping_add(seq as u64) };
         let own = if flags & SAME_FIELDS != 0 { None } else { Some(self.count()?) };
-        let before = FIXED_ELEMENTS + usize::from(own.is_some()) + self.take(own.map_or(fields, |own| own * 2))?.len();
+        let count = own.map_or(fields, |own| own * 2);
+        let before = FIXED_ELEMENTS + usize::from(own.is_some()) + count;
+        let is_live = flags & DELETED == 0;
+        if is_live {
+            self.last_len = node.push_with(id, own, self.last_len, |bytes| {
+                let mut size = 0;
+                for _ in 0..count {
+                    size += with_backlen(self.listpack.copy_to(bytes)?.ok_or(TRUNCATED)?.len());
+                }
+                Ok::<_, Reason>((count, size))
+            })?;
+        } else {
+            let numbers = [flags, ms, seq, before as i64].into_iter().chain(own.map(|own| own as i64));
+            let elements = (0..count).map(|_| self.element().map(element_len)).sum::<Result<usize, _>>()?;
+            node.record_deleted(id, numbers.map(int_len).sum::<usize>() + elements);
+        }
         if self.int()? != before as i64 {
             return Err("an entry's element count is wrong");
         }
-        let elements = self.taken.iter().copied();
-        if flags & DELETED != 0 {
-            let numbers = [flags, ms, seq, before as i64].into_iter().chain(own.map(|own| own as i64));
-            node.record_deleted(id, numbers.map(Elem::Int).chain(elements).map(element_len).sum());
-            return Ok(());
-        }
-        if id < node.first || last.is_some_and(|last| id <= last) {
+        if is_live && (id < node.first || self.last_id.replace(id).is_some_and(|last| id <= last)) {
             return Err("stream entry IDs are not in ascending order");
         }
-        *last = Some(id);
-        node.push(id, own, elements, 0);
         Ok(())
     }
 }

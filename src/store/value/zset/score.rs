@@ -110,10 +110,22 @@ pub(super) fn element(score: f64, buf: &mut [u8; 8]) -> Elem<'_> {
     })
 }
 
+/// Converts a score as stored in an RDB listpack: an integer or a decimal string. Returns the score and its
+/// [`element`], or `None` if it is not a number.
+#[inline(always)]
+pub(super) fn from_printed<'a>(printed: Elem<'_>, buf: &'a mut [u8; 8]) -> Option<(f64, Elem<'a>)> {
+    match printed {
+        // A double represents these integers exactly.
+        Elem::Int(whole) if whole.unsigned_abs() >> f64::MANTISSA_DIGITS == 0 => Some((whole as f64, Elem::Int(whole))),
+        Elem::Int(whole) => Some((whole as f64, element(whole as f64, buf))),
+        Elem::Str(string) => parse(string, buf),
+    }
+}
+
 /// Parses a score string. Returns the score and its [`element`]. A plain decimal is encoded directly from its digits,
 /// without going through a double.
 #[inline(always)]
-pub(super) fn parse<'a>(string: &[u8], buf: &'a mut [u8; 8]) -> Option<(f64, Elem<'a>)> {
+fn parse<'a>(string: &[u8], buf: &'a mut [u8; 8]) -> Option<(f64, Elem<'a>)> {
     let unsigned = string.strip_prefix(b"-").unwrap_or(string);
     if let Some((digits, decimals @ 1..=DECIMALS_MAX)) = plain_digits(unsigned)
         && digits >> DIGIT_BITS == 0
