@@ -274,6 +274,33 @@ fn reads_every_type_and_encoding() {
     assert_eq!(read("types.rdb").entries, expected);
 }
 
+/// Reads a file with `skip_entry` where possible. Returns the number of keys, and how many of them were skipped.
+fn skip_entries(bytes: &[u8]) -> Option<(u64, u64)> {
+    let (mut reader, mut skipped) = (Reader::new(bytes, ReadOptions::default()), 0);
+    loop {
+        if reader.skip_entry().ok()? {
+            skipped += 1;
+        } else if let Item::Eof(_) = reader.next_item().ok()? {
+            return Some((reader.key_counts().read, skipped));
+        }
+    }
+}
+
+#[test]
+fn skipping_entries_decodes_no_value_and_detects_damage() {
+    for name in ["strings.rdb", "lists.rdb", "types.rdb", "lru.rdb", "lfu.rdb"] {
+        let mut bytes = data(name);
+        let (keys, skipped) = skip_entries(&bytes).unwrap();
+        assert!(keys > 0 && skipped == keys, "{name}: {skipped} of {keys}");
+        for at in (9..bytes.len()).step_by(bytes.len() / 50 + 1) {
+            assert_eq!(skip_entries(&bytes[..at]), None, "{name} cut at {at}");
+            bytes[at] ^= 4;
+            assert_eq!(skip_entries(&bytes), None, "{name} changed at {at}");
+            bytes[at] ^= 4;
+        }
+    }
+}
+
 #[test]
 fn check_accepts_every_type_and_counts_keys() {
     let now = Millis(1_700_000_000_000);

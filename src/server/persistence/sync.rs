@@ -18,6 +18,7 @@ use redstart_coordination::repl::replica::LoadFailure;
 use redstart_modules::state::LoadedState;
 use redstart_store::keyspace::Db;
 use redstart_store::rdb::{Item, KeyCounts, RdbErrorKind, ReadOptions, Reader};
+use redstart_store::value::Limits;
 
 use super::load::{LoadAbort, LoadMode, unloadable_reason};
 use crate::Server;
@@ -56,6 +57,15 @@ pub struct ValidatedRdb {
     pub libraries: Vec<Vec<u8>>,
 }
 
+/// How much of the RDB data [`validate_rdb`] checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValidationDepth {
+    /// The checksum, the lengths, and that this server supports every type, database and record.
+    Structure,
+    /// Also the contents of every value, which takes about as long as loading them.
+    Values,
+}
+
 /// The number of keys between two progress reports of [`validate_rdb`].
 const REPORT_KEYS: u64 = 64;
 
@@ -64,13 +74,19 @@ pub fn validate_rdb<R: Read>(
     input: R,
     options: ReadOptions,
     databases: usize,
+    depth: ValidationDepth,
     mut report: impl FnMut(KeyCounts),
 ) -> Result<ValidatedRdb, SyncLoadError> {
-    let mut reader = Reader::new(input, options);
+    // The decoded lists are dropped, so compressing their nodes would be wasted.
+    let limits = Limits { list_compress_depth: 0, ..options.limits };
+    let mut reader = Reader::new(input, ReadOptions { limits, ..options });
     let mut libraries = Vec::new();
     let mut walk = || loop {
         if reader.key_counts().read.is_multiple_of(REPORT_KEYS) {
             report(reader.key_counts());
+        }
+        if depth == ValidationDepth::Structure && reader.skip_entry()? {
+            continue;
         }
         match reader.next_item()? {
             Item::Eof(_) => return Ok(()),

@@ -56,7 +56,7 @@
 //! A checksum is the CRC-64 of all preceding bytes. In a file, a checksum of zero means that none was computed.
 //!
 //! Suggested reading order: `format`, `output` and `writer`, then `input`, `source`, `object` and `reader`. `packed` handles the
-//! compact encodings, `values` serializes each value type, `skip` skips module data, `payload` implements DUMP
+//! compact encodings, `values` serializes each value type, `skip` skips values and module data, `payload` implements DUMP
 //! payloads, and `check` validates a whole file.
 
 mod buffered;

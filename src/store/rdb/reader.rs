@@ -293,17 +293,7 @@ impl<R: Read> Reader<R> {
         loop {
             self.phase = ReadPhase::ReadType;
             match self.source.byte()? {
-                op::EXPIRE_MS => {
-                    self.phase = ReadPhase::ReadExpire;
-                    self.attributes.expire = Some(Millis(i64::from_le_bytes(self.source.array()?)));
-                }
-                op::EXPIRE_SECS => {
-                    self.phase = ReadPhase::ReadExpire;
-                    let seconds = i32::from_le_bytes(self.source.array()?);
-                    self.attributes.expire = Some(Millis(i64::from(seconds) * 1000));
-                }
-                op::IDLE => self.attributes.idle = Some(self.source.length()?),
-                op::FREQ => self.attributes.frequency = Some(self.source.byte()?),
+                code @ (op::EXPIRE_MS | op::EXPIRE_SECS | op::IDLE | op::FREQ) => self.attribute(code)?,
                 op::NO_EVICT if is_redis && version > TEMPLATE_VERSION => self.protected_keys += 1,
                 op::HASH_TEMPLATE if is_redis && version >= TEMPLATE_VERSION => {
                     self.templates.read(&mut self.source)?;
@@ -335,6 +325,47 @@ impl<R: Read> Reader<R> {
                 code => return self.entry(code, on_read),
             }
         }
+    }
+
+    /// Consumes the next entry without decoding its value, so that only the value's lengths are checked. Returns false
+    /// if the caller must use `next_item` instead: for other items, for rare types, and at the end of the buffer.
+    pub fn skip_entry(&mut self) -> Result<bool> {
+        if self.version.is_none() || self.ended.is_some() {
+            return Ok(false);
+        }
+        while let Some(&code) = self.source.buffered().first() {
+            if matches!(code, op::EXPIRE_MS | op::EXPIRE_SECS | op::IDLE | op::FREQ) {
+                self.source.byte()?;
+                self.attribute(code)?;
+                continue;
+            }
+            let Some(skip_value) = skip::value_skipper(code, self.dialect) else { break };
+            self.source.byte()?;
+            self.read_key(code)?;
+            skip_value(&mut self.source, code).map_err(|error| error.with_key(&self.key))?;
+            self.attributes = Attributes::default();
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Reads the operand of an opcode that sets an attribute of the next entry.
+    #[inline(always)]
+    fn attribute(&mut self, code: u8) -> Result<()> {
+        match code {
+            op::EXPIRE_MS => {
+                self.phase = ReadPhase::ReadExpire;
+                self.attributes.expire = Some(Millis(i64::from_le_bytes(self.source.array()?)));
+            }
+            op::EXPIRE_SECS => {
+                self.phase = ReadPhase::ReadExpire;
+                let seconds = i32::from_le_bytes(self.source.array()?);
+                self.attributes.expire = Some(Millis(i64::from(seconds) * 1000));
+            }
+            op::IDLE => self.attributes.idle = Some(self.source.length()?),
+            _ => self.attributes.frequency = Some(self.source.byte()?),
+        }
+        Ok(())
     }
 
     #[inline]

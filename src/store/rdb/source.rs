@@ -90,10 +90,10 @@ impl RdbString<'_> {
 }
 
 impl<R: Read> Source<R> {
-    /// Creates a source. `capacity` is raised to at least `OWNED_FROM`, so that a short string always fits in the
-    /// buffer.
+    /// Creates a source. `capacity` is raised so that the buffer can hold any short string of the input.
     pub(crate) fn new(input: R, capacity: usize, crc_enabled: bool, limit: Option<u64>) -> Source<R> {
-        let buf = vec![0; capacity.max(OWNED_FROM)];
+        let longest = limit.map_or(OWNED_FROM, |limit| limit.min(OWNED_FROM as u64) as usize);
+        let buf = vec![0; capacity.max(longest)];
         Source { input, buf, pos: 0, end: 0, crc_pos: 0, crc: 0, crc_enabled, buf_offset: 0, limit }
     }
 
@@ -167,7 +167,7 @@ impl<R: Read> Source<R> {
         self.crc_pos = self.pos;
     }
 
-    /// Makes `need` bytes available from `pos` on. The buffer must be able to hold them.
+    /// Makes `need` bytes available from `pos` on. The buffer must be able to hold them, or the whole input.
     #[cold]
     fn fill(&mut self, need: usize) -> Result<()> {
         self.update_crc();
@@ -257,6 +257,7 @@ impl<R: Read> Source<R> {
     }
 
     /// Discards the next `len` bytes.
+    #[inline]
     pub(crate) fn skip(&mut self, mut len: u64) -> Result<()> {
         self.check(len)?;
         while len > 0 {
@@ -368,6 +369,19 @@ impl<R: Read> Source<R> {
         match self.length_or_special()? {
             LengthOrSpecial::Length(len) => self.skip(len),
             LengthOrSpecial::Special(encoding) => self.special_string(encoding).map(|_| ()),
+        }
+    }
+
+    /// Like `skip_string`, but does not check that a compressed string can be decompressed.
+    #[inline]
+    pub(crate) fn skip_stored_string(&mut self) -> Result<()> {
+        match self.length_or_special()? {
+            LengthOrSpecial::Length(len) => self.skip(len),
+            LengthOrSpecial::Special(string_enc::LZF) => {
+                let (compressed_len, _) = (self.length()?, self.length()?);
+                self.skip(compressed_len)
+            }
+            LengthOrSpecial::Special(encoding) => self.special_string(encoding).map(drop),
         }
     }
 }

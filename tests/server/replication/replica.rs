@@ -208,6 +208,42 @@ fn full_sync_with_unloadable_rdb_keeps_old_dataset_without_checksum_error() {
     }
 }
 
+/// Only decoding the set reveals its duplicate member. A replica without data leaves that to the load.
+#[test]
+fn full_sync_decodes_values_in_advance_only_if_the_replica_has_data() {
+    const RDB: &[u8] = b"REDIS0010\xfe\x00\x02\x01s\x02\x01a\x01a\xff\0\0\0\0\0\0\0\0";
+    const LIBRARY: &str = "#!lua name=l\nredis.register_function('f', function() end)";
+    let key: &[&str] = &["SET", "old", "data"];
+    let index: &[&str] = &["FT.CREATE", "index", "SCHEMA", "tag", "TAG"];
+    let ping: &[&str] = &["PING"];
+    for (before, during) in
+        [(key, ping), (&["FUNCTION", "LOAD", LIBRARY], ping), (index, ping), (ping, key), (ping, ping)]
+    {
+        let server = Server::with_config(&format!("{REPLICA}replica-read-only no\n"));
+        let mut client = server.client();
+        client.call(before);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        replicaof(&mut client, listener.local_addr().unwrap().port());
+        let mut link = listener.accept().unwrap().0;
+        for line in BufReader::new(link.try_clone().unwrap()).lines() {
+            match line.unwrap().to_ascii_uppercase().as_str() {
+                "PING" => link.write_all(b"+PONG\r\n").unwrap(),
+                "REPLCONF" => link.write_all(b"+OK\r\n").unwrap(),
+                "PSYNC" => break,
+                _ => {}
+            }
+        }
+        write!(link, "+FULLRESYNC {} 7\r\n${}\r\n", "a".repeat(40), RDB.len()).unwrap();
+        wait_until("the transfer begins", || server.log().contains("bytes from master"));
+        client.call(during);
+        link.write_all(RDB).unwrap();
+        wait_until("the error", || server.log().contains("dup elements"));
+        let has_data = before != during;
+        assert_eq!(server.log().contains("Flushing old data"), !has_data, "{before:?} {during:?}");
+        assert_eq!(client.call(&["DBSIZE"]), Reply::Int((before == key || during == key).into()));
+    }
+}
+
 #[test]
 fn protocol_error_in_replication_stream_triggers_full_sync() {
     // An empty RDB (version 10, no checksum), followed by a valid and a malformed command.

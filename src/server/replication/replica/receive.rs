@@ -36,7 +36,7 @@ use crate::persistence::Persistence;
 use crate::persistence::aof::{ReclaimingFile, ReplacedData};
 use crate::persistence::load::progress_amount;
 use crate::persistence::load::read_options;
-use crate::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb};
+use crate::persistence::sync::{LoadTarget, LoadedDataset, SyncLoadError, ValidatedRdb, ValidationDepth};
 use crate::replication::Replication;
 use crate::runtime::links::Released;
 use crate::scripting::functions::Functions;
@@ -172,11 +172,23 @@ impl Server {
         }
     }
 
-    fn open_transfer_file(&mut self, size: Option<u64>) {
+    /// Returns true if a failed load would lose keys, function libraries or search indexes.
+    fn has_data_to_lose(&self) -> bool {
+        self.ks.total_keys() > 0
+            || !self.functions.libraries().is_empty()
+            || self.subscribers.modules.to_commands().next().is_some()
+    }
+
+    fn start_validator(&self, path: &Path, size: Option<u64>) -> io::Result<RdbValidator> {
         // Verify the checksum regardless of the configuration: this file comes from the network and replaces the
         // current dataset.
         let options = ReadOptions { checksum: true, ..read_options(&self.ks, &self.config, size) };
-        let opened = self.create_incoming_rdb(|path| RdbValidator::start(path, options, self.ks.selectable_databases));
+        let depth = if self.has_data_to_lose() { ValidationDepth::Values } else { ValidationDepth::Structure };
+        RdbValidator::start(path, options, self.ks.selectable_databases, depth)
+    }
+
+    fn open_transfer_file(&mut self, size: Option<u64>) {
+        let opened = self.create_incoming_rdb(|path| self.start_validator(path, size));
         let Some(replica) = &mut self.replication.replica_state else { return };
         match opened {
             Ok(receiving) => replica.receiving = Some(receiving),
@@ -234,7 +246,14 @@ impl Server {
         let pending = match receiving.pending_load.take() {
             Some(pending) => Ok(pending),
             None => {
-                let Some(result) = receiving.validator.poll_result() else { return };
+                let Some(mut result) = receiving.validator.poll_result() else { return };
+                if result.is_ok() && receiving.validator.depth == ValidationDepth::Structure && self.has_data_to_lose()
+                {
+                    // Clients of a writable replica have added data since the transfer began.
+                    let Err(error) = self.validate_again() else { return };
+                    result =
+                        Err((LoadFailure::Storage, format!("Cannot validate the MASTER's RDB: {}", reason(&error))));
+                }
                 result.map(|validated| PendingLoad { validated, save: self.begin_presync_save() })
             }
         };
@@ -254,6 +273,19 @@ impl Server {
         self.run_master_link_actions();
         // The start of the stream may have arrived together with the end of the RDB.
         self.process_master_link_input();
+    }
+
+    /// Restarts the validation of the completely received RDB.
+    fn validate_again(&mut self) -> io::Result<()> {
+        let Some((path, len)) = self.replication.incoming_rdb().map(|rdb| (rdb.path.clone(), rdb.len)) else {
+            return Ok(());
+        };
+        let mut validator = self.start_validator(&path, Some(len))?;
+        validator.on_complete(len);
+        if let Some(receiving) = self.replication.incoming_rdb() {
+            receiving.validator = validator;
+        }
+        Ok(())
     }
 
     fn load_received_file(&mut self, validated: &ValidatedRdb) {

@@ -2,7 +2,8 @@
 //!
 //! A background thread reads the file as the event loop writes it, fsyncs it, and reports whether this server can load
 //! it. The old dataset is therefore discarded only for a valid RDB, and the event loop does not compute checksums,
-//! validate or wait for the disk.
+//! validate or wait for the disk. A server without data leaves the contents of the values to the load, which checks
+//! them in the same way.
 //!
 //! Invariants: the thread reads only up to the length it has been sent, shares no state with the event loop, and exits
 //! by itself when the transfer is aborted.
@@ -21,7 +22,7 @@ use redstart_os::sys::fsync;
 use redstart_os::sys::lookup::BackgroundTask;
 use redstart_store::rdb::{KeyCounts, ReadOptions};
 
-use crate::persistence::sync::{SyncLoadError, ValidatedRdb, validate_rdb};
+use crate::persistence::sync::{SyncLoadError, ValidatedRdb, ValidationDepth, validate_rdb};
 
 /// The validator thread is notified each time the received RDB file has grown by this many bytes.
 const NOTIFY_EVERY: u64 = 1 << 20;
@@ -36,6 +37,7 @@ enum FileProgress {
 
 /// The handle of the thread that validates an RDB file.
 pub(super) struct RdbValidator {
+    pub depth: ValidationDepth,
     sender: Sender<FileProgress>,
     notified_len: u64,
     /// The thread's progress reports, or `None` if the thread does not parse the file.
@@ -46,11 +48,16 @@ pub(super) struct RdbValidator {
 
 impl RdbValidator {
     /// Starts validating the file at `path` for a server with `databases` databases.
-    pub fn start(path: &Path, options: ReadOptions, databases: usize) -> io::Result<RdbValidator> {
+    pub fn start(
+        path: &Path,
+        options: ReadOptions,
+        databases: usize,
+        depth: ValidationDepth,
+    ) -> io::Result<RdbValidator> {
         // A report is dropped while the previous one is unread.
         let (reporter, reports) = sync_channel(1);
         let validator = RdbValidator::spawn(path, move |reader| {
-            let validated = validate_rdb(&mut *reader, options, databases, |keys| _ = reporter.try_send(keys))?;
+            let validated = validate_rdb(&mut *reader, options, databases, depth, |keys| _ = reporter.try_send(keys))?;
             reader.wait_and_fsync(validated.len)?;
             if reader.len != validated.len {
                 let more = reader.len - validated.len;
@@ -61,7 +68,7 @@ impl RdbValidator {
             }
             Ok(validated)
         })?;
-        Ok(RdbValidator { reports: Some(reports), ..validator })
+        Ok(RdbValidator { depth, reports: Some(reports), ..validator })
     }
 
     /// Starts a thread that fsyncs the file without validating it. Used for the on-disk copy of an RDB that is loaded
@@ -82,7 +89,14 @@ impl RdbValidator {
         let thread = BackgroundTask::spawn("examiner", move || {
             work(&mut GrowingFileReader { file, at: 0, synced: 0, len: 0, is_complete: false, receiver })
         })?;
-        Ok(RdbValidator { sender, notified_len: 0, reports: None, keys: KeyCounts::default(), thread })
+        Ok(RdbValidator {
+            depth: ValidationDepth::Structure,
+            sender,
+            notified_len: 0,
+            reports: None,
+            keys: KeyCounts::default(),
+            thread,
+        })
     }
 
     /// Notifies the validator thread that the RDB file has grown to `len` bytes.

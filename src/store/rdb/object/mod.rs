@@ -18,6 +18,7 @@ mod template;
 mod tests;
 mod zset;
 
+pub(super) use stream::skip as skip_stream;
 pub(super) use template::Templates;
 
 use std::io::Read;

@@ -43,6 +43,24 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, defaults: IdmpLi
         let fault = loading.node(StreamId::from_bytes(first), source.string()?.bytes(&mut digits));
         fault.or_else(|reason| source.fail(Kind::CorruptEncoding { value: "Stream", encoding: "listpack", reason }))?;
     }
+    decode_after_nodes(source, code, loading, defaults)
+}
+
+/// Consumes a stream without decoding its nodes.
+pub(in crate::rdb) fn skip<R: Read>(source: &mut Source<R>, code: u8) -> Result<()> {
+    for _ in 0..source.count()? {
+        source.skip_stored_string()?;
+        source.skip_stored_string()?;
+    }
+    decode_after_nodes(source, code, StreamLoader::new(), IdmpLimits::DEFAULT).map(drop)
+}
+
+fn decode_after_nodes<R: Read>(
+    source: &mut Source<R>,
+    code: u8,
+    mut loading: StreamLoader,
+    defaults: IdmpLimits,
+) -> Result<(Stream, bool)> {
     let (stored_length, length) = (source.length()?, loading.entry_count());
     let last_id = id(source)?;
     let added = if code == kind::STREAM {

@@ -16,7 +16,7 @@ use super::super::checksum_path;
 use super::super::export::MAX_READ_BYTES;
 use super::generation::unreadable;
 use super::remote::{self, ListedFile};
-use crate::persistence::sync::validate_rdb;
+use crate::persistence::sync::{ValidationDepth, validate_rdb};
 
 const WRITE_WAIT: Duration = Duration::from_secs(30);
 
@@ -160,7 +160,8 @@ impl AofFile {
             return Ok(0);
         }
         // A single-file AOF from before Redis 7.0 has commands after its RDB data.
-        let preamble = validate_rdb(self.read_from(0), ReadOptions::default(), usize::MAX, |_| {});
+        let preamble =
+            validate_rdb(self.read_from(0), ReadOptions::default(), usize::MAX, ValidationDepth::Values, |_| {});
         preamble.map(|rdb| rdb.len).map_err(|_| format!("The RDB data in {} is damaged", self.path.display()))
     }
 }
