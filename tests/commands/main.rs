@@ -12,6 +12,7 @@ mod seeds;
 
 mod executor;
 mod keys;
+mod models;
 mod newer;
 mod replay;
 mod reply;

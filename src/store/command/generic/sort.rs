@@ -205,10 +205,13 @@ struct Elements {
     items: Vec<Item>,
     /// The ALPHA sort keys, stored contiguously: values of the BY pattern, or locale collation keys.
     by: Vec<u8>,
+    /// True if ALPHA sorts by the keys in `by`, and false if it sorts by the elements themselves.
+    has_sort_keys: bool,
     /// True if a weight is a number only by the rules of Redis 7.0; see `is_lenient`.
     has_lenient_weight: bool,
 }
 
+#[derive(Clone)]
 struct Item {
     element: Range<usize>,
     weight: f64,
@@ -236,6 +239,10 @@ impl Elements {
         let store = options.store.is_some();
         // A stored result must not depend on the locale of the server that replays the command.
         let sort_key = ks.settings.sort_key.filter(|_| options.alpha && !store);
+        self.has_sort_keys = sort_key.is_some() || options.by.is_some();
+        if options.alpha && !self.has_sort_keys {
+            return Ok(());
+        }
         let mut value = Vec::new();
         for i in 0..self.items.len() {
             let item = &mut self.items[i];
@@ -255,8 +262,7 @@ impl Elements {
                 let start = self.by.len();
                 match sort_key {
                     Some(sort_key) => sort_key(bytes, &mut self.by),
-                    None if options.by.is_some() => self.by.extend_from_slice(bytes),
-                    None => {}
+                    None => self.by.extend_from_slice(bytes),
                 }
                 self.items[i].by = Some(start..self.by.len());
             } else {
@@ -272,39 +278,96 @@ impl Elements {
         Err(CmdError::Fixed("ERR One or more scores can't be converted into double"))
     }
 
-    fn compare(&self, a: &Item, b: &Item, options: &Options<'_>) -> Ordering {
-        let value = |item: &Item| item.by.clone().map(|range| &self.by[range]);
-        let order = value(a).cmp(&value(b));
-        let has_by = options.by.is_some();
-        if has_by && !options.break_ties { order } else { order.then_with(|| self.bytes_of(a).cmp(self.bytes_of(b))) }
+    /// Returns the string by which ALPHA sorts an item, or `None` if its BY value is missing.
+    fn alpha_key(&self, item: &Item) -> Option<&[u8]> {
+        if self.has_sort_keys { item.by.clone().map(|range| &self.by[range]) } else { Some(self.bytes_of(item)) }
     }
 
-    /// Sorts numerically. Only identical elements compare equal, so an unstable sort is sufficient.
-    fn sort_by_weight(&mut self, descending: bool) {
-        let mut order: Vec<(f64, usize)> = self.items.iter().enumerate().map(|(i, item)| (item.weight, i)).collect();
-        let bytes = |(_, i): &(f64, usize)| self.bytes_of(&self.items[*i]);
-        order.sort_unstable_by(|a, b| a.0.total_cmp(&b.0).then_with(|| bytes(a).cmp(bytes(b))));
-        if descending {
+    /// Returns the index of each item after an integer that abbreviates its sort key. Items with different
+    /// abbreviations are in the order of those integers, so most comparisons need not read a string.
+    fn abbreviate(&self, alpha: bool) -> Vec<(u64, usize)> {
+        if !alpha {
+            return self.items.iter().map(|item| abbreviate_weight(item.weight)).zip(0..).collect();
+        }
+        let shared = common_prefix_len(self.items.iter().filter_map(|item| self.alpha_key(item)));
+        let abbreviated = |item| self.alpha_key(item).map_or(0, |key| abbreviate_string(&key[shared..]));
+        self.items.iter().map(abbreviated).zip(0..).collect()
+    }
+
+    /// Compares the items at two indexes, whose abbreviations are equal.
+    fn compare_in_full(&self, a: usize, b: usize, options: &Options<'_>) -> Ordering {
+        let (one, other) = (&self.items[a], &self.items[b]);
+        let by_element = || compare_bytes(self.bytes_of(one), self.bytes_of(other));
+        if !options.alpha || !self.has_sort_keys {
+            return by_element();
+        }
+        let by_key = match (self.alpha_key(one), self.alpha_key(other)) {
+            (Some(one), Some(other)) => compare_bytes(one, other),
+            (one, other) => one.is_some().cmp(&other.is_some()),
+        };
+        match (options.by.is_some() && !options.break_ties, options.descending) {
+            (false, _) => by_key.then_with(by_element),
+            // Ties keep their original order in both directions.
+            (true, false) => by_key.then(a.cmp(&b)),
+            (true, true) => by_key.then(b.cmp(&a)),
+        }
+    }
+
+    /// Returns the items that have the `wanted` positions in the sorted order. The other items are only partitioned.
+    fn sorted(&self, wanted: Range<usize>, options: &Options<'_>) -> Vec<Item> {
+        if wanted.is_empty() {
+            return Vec::new();
+        }
+        let len = self.items.len();
+        let Range { start, end } = if options.descending { len - wanted.end..len - wanted.start } else { wanted };
+        let compare =
+            |a: &(u64, usize), b: &(u64, usize)| a.0.cmp(&b.0).then_with(|| self.compare_in_full(a.1, b.1, options));
+        let mut order = self.abbreviate(options.alpha);
+        if end < len {
+            order.select_nth_unstable_by(end, compare);
+        }
+        if start > 0 {
+            order[..end].select_nth_unstable_by(start, compare);
+        }
+        let order = &mut order[start..end];
+        // Only identical elements compare equal, so an unstable sort is sufficient.
+        order.sort_unstable_by(compare);
+        if options.descending {
             order.reverse();
         }
-        let items = order.iter().map(|(weight, i)| {
-            let element = self.items[*i].element.clone();
-            Item { element, weight: *weight, is_int: self.items[*i].is_int, by: None }
-        });
-        self.items = items.collect();
+        order.iter().map(|(_, i)| self.items[*i].clone()).collect()
     }
+}
 
-    fn sort(&mut self, options: &Options<'_>) {
-        if !options.alpha {
-            return self.sort_by_weight(options.descending);
-        }
-        let mut items = std::mem::take(&mut self.items);
-        items.sort_by(|a, b| {
-            let order = self.compare(a, b, options);
-            if options.descending { order.reverse() } else { order }
-        });
-        self.items = items;
+/// Returns an integer that has the same order as `weight`.
+fn abbreviate_weight(weight: f64) -> u64 {
+    if weight.is_sign_negative() { !weight.to_bits() } else { weight.to_bits() | 1 << 63 }
+}
+
+/// Returns the first eight bytes of `string` as a big-endian integer, padded with zeros.
+fn abbreviate_string(string: &[u8]) -> u64 {
+    match string.first_chunk() {
+        Some(word) => u64::from_be_bytes(*word),
+        None => string.iter().enumerate().fold(0, |word, (at, byte)| word | u64::from(*byte) << (56 - 8 * at)),
     }
+}
+
+fn common_prefix_len<'a>(mut strings: impl Iterator<Item = &'a [u8]>) -> usize {
+    let mut prefix = strings.next().unwrap_or_default();
+    while !prefix.is_empty()
+        && let Some(string) = strings.next()
+    {
+        if !string.starts_with(prefix) {
+            prefix = &prefix[..prefix.iter().zip(string).take_while(|(a, b)| a == b).count()];
+        }
+    }
+    prefix.len()
+}
+
+/// Compares two strings, and does not pass an empty one to `memcmp`. The address of an empty slice may be unmapped,
+/// which makes glibc's AVX-512 code very slow.
+fn compare_bytes(a: &[u8], b: &[u8]) -> Ordering {
+    if a.is_empty() || b.is_empty() { a.len().cmp(&b.len()) } else { a.cmp(b) }
 }
 
 /// Parses a weight like C's `strtod`: leading whitespace is allowed, and an empty string is 0.
@@ -341,11 +404,12 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
     let is_local = |pattern: &[u8]| !ks.settings.cluster || stays_in_slot(ks, call, pattern);
     let mut options = Options::parse(call.args, read_only, is_local)?;
     let (mut elements, wanted) = load(ks, call, &mut options)?;
-    if !options.unsorted {
+    let wanted = if options.unsorted {
+        &elements.items[wanted]
+    } else {
         elements.compute_sort_keys(ks, call, &options)?;
-        elements.sort(&options);
-    }
-    let wanted = &elements.items[wanted];
+        &elements.sorted(wanted, &options)[..]
+    };
     let len = wanted.len() * options.get.len().max(1);
     let limits = ks.settings.limits;
     let mut stored = List::new();
