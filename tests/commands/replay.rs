@@ -425,6 +425,70 @@ fn is_known_to_7_0(args: &[&[u8]]) -> bool {
     (!newer || WITHOUT_OLDER_FORM.contains(&&*name)) && !args.iter().any(|arg| NEWER_OPTIONS.contains(arg))
 }
 
+/// Returns one bit of the result of BITOP, given that bit of each source.
+fn bitop_model(operation: &str, bits: &[bool]) -> bool {
+    let (count, in_others) = (bits.iter().filter(|bit| **bit).count(), bits[1..].contains(&true));
+    match operation {
+        "AND" => count == bits.len(),
+        "OR" => count > 0,
+        "XOR" => count % 2 == 1,
+        "NOT" => !bits[0],
+        "DIFF" => bits[0] && !in_others,
+        "DIFF1" => !bits[0] && in_others,
+        "ANDOR" => bits[0] && in_others,
+        _ => count == 1,
+    }
+}
+
+#[test]
+fn bitop_matches_a_model_and_propagates_large_results_compactly() {
+    let (mut rng, now) = (Rng::new(1), Millis(1_000_000));
+    let keys = ["s1", "s2", "s3", "s4", "s5"];
+    for operation in ["AND", "OR", "XOR", "NOT", "DIFF", "DIFF1", "ANDOR", "ONE"].repeat(20) {
+        let mut servers = [Instance::new(1, Origin::Client), Instance::new(2, Origin::Master)];
+        let run = |server: &mut Instance, args: &[&[u8]]| {
+            server.run(DbId(0), now, &Argv::from_args(args), &mut Effects::default()).unwrap()
+        };
+        let values = keys.map(|_| {
+            let mut value = vec![0; [0, 0, 5, 5, 300, 300, 301, 301, 1000, 1000, 32_768, 33_000][rng.index(12)]];
+            rng.fill(&mut value);
+            value
+        });
+        for (key, value) in keys.iter().zip(&values).filter(|(_, value)| !value.is_empty()) {
+            servers.iter_mut().for_each(|server| _ = run(server, &[b"SET", key.as_bytes(), value]));
+        }
+        let count = match operation {
+            "NOT" => 1,
+            "DIFF" | "DIFF1" | "ANDOR" => 2 + rng.index(3),
+            _ => 1 + rng.index(4),
+        };
+        let (target, sources): (_, Vec<_>) = (rng.index(5), (0..count).map(|_| rng.index(5)).collect());
+        let words = ["BITOP", operation, keys[target]].into_iter().chain(sources.iter().map(|i| keys[*i]));
+        let (words, mut fx): (Vec<_>, _) = (words.map(str::to_owned).collect(), propagating_effects());
+        servers[0].run_and_propagate(now, &words, &mut fx);
+        for op in fx.ops.iter() {
+            assert!(is_known_to_7_0(&op.args()), "{words:?}");
+            let may_be_large = sources.contains(&target) || (operation, count) == ("ONE", 4);
+            assert!(may_be_large || op.bytes.len() < 300, "{words:?}");
+            run(&mut servers[1], &op.args());
+        }
+        let byte = |at: usize| {
+            let bytes: Vec<u8> = sources.iter().map(|i| values[*i].get(at).copied().unwrap_or(0)).collect();
+            let bit =
+                |bit: u8| bitop_model(operation, &[0, 1, 2, 3].map(|i| i < count && bytes[i] >> bit & 1 == 1)[..count]);
+            (0..8).fold(0, |byte, n| byte | u8::from(bit(n)) << n)
+        };
+        let expected: Vec<u8> = (0..sources.iter().map(|i| values[*i].len()).max().unwrap()).map(byte).collect();
+        for server in &mut servers {
+            if !expected.is_empty() {
+                run(server, &[b"SET", b"expected", &expected]);
+            }
+            let actual = run(server, &[b"GET", keys[target].as_bytes()]);
+            assert!(actual == run(server, &[b"GET", b"expected"]), "{words:?}");
+        }
+    }
+}
+
 #[test]
 fn every_write_command_has_a_replay_template() {
     let tried: BTreeSet<&str> = REQUESTS.iter().filter_map(|line| line.split(' ').next()).collect();

@@ -89,7 +89,7 @@ pub(super) fn bytes_of<'a>(entry: EntryRef<'a>, buf: &'a mut ValueBuf) -> Result
     entry.string(buf).ok_or(CmdError::WrongType)
 }
 
-fn len_of(entry: EntryRef<'_>) -> Result<usize, CmdError> {
+pub(super) fn len_of(entry: EntryRef<'_>) -> Result<usize, CmdError> {
     entry.string_len().ok_or(CmdError::WrongType)
 }
 

@@ -36,6 +36,8 @@ const CASES: &[&str] = &[
     "BITOP ANDOR d a b",
     "BITOP ONE d a b",
     "BITOP ONE a none none",
+    "SETBIT a 9000 1; BITOP DIFF t a b; BITOP DIFF d b a n; BITOP DIFF a a b",
+    "SETBIT b 9000 1; BITOP DIFF1 t a b n; BITOP ANDOR d a b n; BITOP ONE n a b n; BITOP ONE e a b t",
     "ZUNIONSTORE d 3 z y set AGGREGATE COUNT",
     "ZUNIONSTORE t 2 z y WEIGHTS 0.1 inf AGGREGATE COUNT",
     "ZUNIONSTORE d 2 z y AGGREGATE COUNT AGGREGATE MAX",

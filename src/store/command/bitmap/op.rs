@@ -1,17 +1,19 @@
 //! BITOP: bitwise operations on whole strings.
 //!
-//! The sources are folded into the result one at a time, so only the first one is copied.
+//! The result is built in blocks that stay in the CPU cache while the sources are folded into them.
 //!
 //! Invariants: the result is as long as the longest source, and shorter sources are treated as zero-padded. An empty
 //! result deletes the destination key.
 //!
 //! Counterpart in C Redis: `bitopCommand`.
 
+use std::ops::Range;
+
 use super::{BITMAP_SPEC, words};
 use crate::call::{Call, CmdError, CmdResult};
 use crate::command::spec::*;
-use crate::command::string::{SET_EVENT, bytes_of};
-use crate::keyspace::{Expire, Keyspace, NewValue, ValueBuf, event};
+use crate::command::string::{SET_EVENT, len_of};
+use crate::keyspace::{EntryRef, Expire, Keyspace, NewValue, ValueBuf, event};
 
 pub(crate) const BITOP: DataCommand = Command::new(
     bitop,
@@ -32,6 +34,12 @@ pub(crate) const BITOP: DataCommand = Command::new(
         ..BITMAP_SPEC
     },
 );
+
+/// The number of bytes of the result that are computed at a time. A compressed string fits in one block, so it is
+/// decompressed only once.
+const BLOCK: usize = 32 * 1024;
+/// A result of up to this many bytes is cheaper to propagate than the commands that compute it.
+const MAX_PROPAGATED_RESULT: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -66,14 +74,9 @@ impl Operation {
         all.find_map(|(name, operation)| word.eq_ignore_ascii_case(name.as_bytes()).then_some(operation))
     }
 
-    /// Returns true if the operation treats the first source differently from the others.
-    fn is_asymmetric(self) -> bool {
-        matches!(self, Operation::Diff | Operation::Diff1 | Operation::AndOr)
-    }
-
-    /// Returns true if Redis 7.0 lacks this operation. Such an operation is propagated as a SET or DEL of its result.
+    /// Returns true if Redis 7.0 lacks this operation.
     fn is_new(self) -> bool {
-        self.is_asymmetric() || self == Operation::One
+        matches!(self, Operation::Diff | Operation::Diff1 | Operation::AndOr | Operation::One)
     }
 
     /// Checks that `count` is a valid number of sources for this operation.
@@ -90,71 +93,91 @@ impl Operation {
         }
     }
 
-    /// Applies the operation to the first source and `others`, which is the OR of all other sources. Leaves the result
-    /// in `others`.
-    fn combine_with_first(self, others: &mut Vec<u8>, first: &[u8]) {
-        if others.len() < first.len() {
-            others.resize(first.len(), 0);
-        }
-        let common = first.len();
-        match self {
-            Operation::Diff => {
-                words::not(&mut others[..common]);
-                words::and(&mut others[..common], first);
-                others[common..].fill(0);
-            }
-            Operation::AndOr => {
-                words::and(&mut others[..common], first);
-                others[common..].fill(0);
-            }
-            _ => words::and_not(&mut others[..common], first),
-        }
-    }
-
-    /// Folds one more source into the accumulated `result`.
-    fn fold(self, result: &mut Vec<u8>, source: &[u8]) {
-        let common = result.len().min(source.len());
-        if result.len() < source.len() {
-            // The previous sources are shorter, so treat them as zero-padded.
+    /// Returns the result of the operation on `first` and `others`.
+    fn apply(self, first: Source<'_>, mut others: Vec<Source<'_>>) -> Vec<u8> {
+        let lens = || others.iter().map(|source| source.len);
+        let len = lens().fold(first.len, usize::max);
+        // The result has only zeros from this offset on.
+        let end = match self {
+            Operation::And => lens().fold(first.len, usize::min),
+            Operation::Diff | Operation::AndOr => first.len,
+            _ => len,
+        };
+        let (mut result, mut any, mut buf) = (Vec::with_capacity(len), Vec::new(), ValueBuf::new());
+        for start in (0..end).step_by(BLOCK) {
+            let range = start..end.min(start + BLOCK);
             match self {
-                Operation::And => result.resize(source.len(), 0),
-                _ => result.extend_from_slice(&source[common..]),
+                // These operations need the first source only after the others.
+                Operation::Diff1 | Operation::AndOr => {}
+                Operation::Not => result.extend(first.part(&range, &mut buf).iter().map(|byte| !byte)),
+                _ => result.extend_from_slice(first.part(&range, &mut buf)),
+            }
+            result.resize(range.end, 0);
+            let block = &mut result[start..];
+            if self == Operation::One {
+                any.clear();
+                any.extend_from_slice(block);
+            }
+            others.retain(|source| source.len > start);
+            for source in &others {
+                let source = source.part(&range, &mut buf);
+                match self {
+                    Operation::And => words::combine_into(block, source, |a, b| a & b),
+                    Operation::Xor => words::combine_into(block, source, |a, b| a ^ b),
+                    Operation::Diff => words::combine_into(block, source, |a, b| a & !b),
+                    Operation::One => words::count_into(block, &mut any, source),
+                    _ => words::combine_into(block, source, |a, b| a | b),
+                }
+            }
+            match self {
+                Operation::Diff1 => words::combine_into(block, first.part(&range, &mut buf), |a, b| a & !b),
+                Operation::AndOr => words::combine_into(block, first.part(&range, &mut buf), |a, b| a & b),
+                _ => {}
             }
         }
-        match self {
-            Operation::And => {
-                words::and(&mut result[..common], source);
-                result[common..].fill(0);
-            }
-            Operation::Or => words::or(&mut result[..common], source),
-            Operation::Xor => words::xor(&mut result[..common], source),
-            Operation::Not => unreachable!("NOT has one source"),
-            _ => unreachable!("DIFF, DIFF1, ANDOR and ONE are folded as OR"),
+        result.resize(len, 0);
+        result
+    }
+
+    /// Returns BITOP commands of Redis 7.0, each as its operation and sources, that leave the result of this newer
+    /// operation in `target`. Returns `None` if that would need a temporary key.
+    fn older_steps<'a>(self, target: &'a [u8], sources: &[&'a [u8]]) -> Option<Vec<(&'static str, Vec<&'a [u8]>)>> {
+        let (first, others) = (&sources[..1], &sources[1..]);
+        // The first step reads only sources. Each later step combines the target with some sources.
+        let steps: &[(&str, &[&[u8]])] = match (self, sources.len()) {
+            (Operation::Diff, 2) => &[("OR", sources), ("XOR", others)],
+            (Operation::Diff, _) => &[("OR", others), ("AND", first), ("XOR", first)],
+            (Operation::Diff1, _) => &[("OR", sources), ("XOR", first)],
+            (Operation::AndOr, 2) => &[("AND", sources)],
+            (Operation::AndOr, _) => &[("OR", others), ("AND", first)],
+            (Operation::One, 1 | 2) => &[("XOR", sources)],
+            (Operation::One, 3) => &[("AND", sources), ("XOR", sources)],
+            _ => return None,
+        };
+        // A later step cannot read a source that the first step has overwritten.
+        if steps[1..].iter().any(|(_, keys)| keys.contains(&target)) {
+            return None;
         }
+        let later = steps[1..].iter().map(|&(name, keys)| (name, [&[target][..], keys].concat()));
+        Some(std::iter::once((steps[0].0, steps[0].1.to_vec())).chain(later).collect())
     }
 }
 
-/// Accumulator for BITOP ONE: finds the bits that are set in exactly one source.
-#[derive(Default)]
-struct ExactlyOne {
-    any: Vec<u8>,
-    twice: Vec<u8>,
+/// A source string. A missing key has no entry and counts as empty.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    entry: Option<EntryRef<'a>>,
+    len: usize,
 }
 
-impl ExactlyOne {
-    fn add(&mut self, source: &[u8]) {
-        let len = self.any.len().max(source.len());
-        self.twice.resize(len, 0);
-        let mut again = self.any.clone();
-        again.truncate(source.len());
-        words::and(&mut again, source);
-        words::or(&mut self.twice[..again.len()], &again);
-        Operation::Or.fold(&mut self.any, source);
-    }
-
-    fn into_bits(mut self) -> Vec<u8> {
-        words::and_not(&mut self.any, &self.twice);
-        self.any
+impl<'a> Source<'a> {
+    /// Returns the bytes that lie within `range`.
+    fn part<'b>(self, range: &Range<usize>, buf: &'b mut ValueBuf) -> &'b [u8]
+    where
+        'a: 'b,
+    {
+        let entry = self.entry.filter(|_| range.start < self.len);
+        entry.and_then(|entry| entry.string(buf)).map_or(&[], |bytes| &bytes[range.start..range.end.min(self.len)])
     }
 }
 
@@ -162,34 +185,21 @@ fn bitop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let operation = Operation::parse(call.arg(1)).ok_or(CmdError::Syntax)?;
     operation.check_sources(call.args.len() - 3)?;
     let target = call.arg(2);
-    let (mut result, mut first, mut once) = (Vec::new(), Vec::new(), ExactlyOne::default());
-    let folded = if operation.is_asymmetric() { Operation::Or } else { operation };
-    for (i, key) in call.args.from(3).enumerate() {
-        let mut buf = ValueBuf::new();
-        let source = match ks.read(key, call) {
-            Some(entry) => bytes_of(entry, &mut buf)?,
-            None => b"",
-        };
-        match i {
-            _ if operation == Operation::One => once.add(source),
-            0 if operation.is_asymmetric() => first = source.to_vec(),
-            0 if operation == Operation::Not => result = source.iter().map(|byte| !byte).collect(),
-            0 => result = source.to_vec(),
-            _ => folded.fold(&mut result, source),
-        }
-    }
-    match operation {
-        Operation::One => result = once.into_bits(),
-        _ if operation.is_asymmetric() => operation.combine_with_first(&mut result, &first),
-        _ => {}
-    }
+    let result = compute(ks, call, operation)?;
     call.reply.len_of(result.len());
     if !result.is_empty() {
-        let propagated = (operation.is_new() && call.needs_propagation()).then(|| result.clone());
+        let is_translated = operation.is_new() && call.needs_propagation();
+        let steps = (is_translated && result.len() > MAX_PROPAGATED_RESULT)
+            .then(|| operation.older_steps(target, &call.args.from(3).collect::<Vec<_>>()))
+            .flatten();
+        let copy = (is_translated && steps.is_none()).then(|| result.clone());
         ks.set(target, NewValue::Owned(result), Expire::Clear, call);
         call.modified(target, SET_EVENT, 1);
-        if let Some(result) = propagated {
+        if let Some(result) = copy {
             call.replicate_as(&[b"SET", target, &result]);
+        }
+        for (name, keys) in steps.into_iter().flatten() {
+            call.replicate_as(&[&[&b"BITOP"[..], name.as_bytes(), target][..], &keys].concat());
         }
     } else if ks.delete(target, call) {
         call.modified(target, event::DEL, 1);
@@ -198,4 +208,19 @@ fn bitop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
         }
     }
     Ok(())
+}
+
+/// Returns the result of `operation` on the source keys. A read lookup needs mutable access to the keyspace, so all
+/// keys are looked up before any string is borrowed.
+fn compute(ks: &mut Keyspace, call: &mut Call<'_>, operation: Operation) -> Result<Vec<u8>, CmdError> {
+    let keys = call.args.from(3);
+    let mut sources = Vec::with_capacity(keys.len());
+    for key in keys.clone() {
+        sources.push(Source { entry: None, len: ks.read(key, call).map_or(Ok(0), len_of)? });
+    }
+    let entries = &ks.db(call.db()).entries;
+    for (source, key) in sources.iter_mut().zip(keys).filter(|(source, _)| source.len > 0) {
+        source.entry = entries.get(entries.hash(key), key);
+    }
+    Ok(operation.apply(sources.remove(0), sources))
 }

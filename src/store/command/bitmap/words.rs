@@ -1,7 +1,7 @@
 //! Inner loops of the bitmap commands, which process a machine word or more at a time.
 //!
 //! The loops run over eight-byte chunks or zipped bytes, so that the compiler auto-vectorizes them for the baseline
-//! CPU. The popcount loop is also compiled for AVX2, which is detected at run time.
+//! CPU. The loops of BITCOUNT and BITOP are also compiled for wider vectors, which are detected at run time.
 //!
 //! Counterpart in C Redis: `redisPopcount`, `redisBitpos`.
 
@@ -11,28 +11,50 @@ use std::ops::RangeInclusive;
 
 const WORD: usize = 8;
 
-/// Returns the number of set bits.
-pub(crate) fn count_ones(bytes: &[u8]) -> u64 {
+/// Runs `kernel` with the widest vector instructions that the CPU has. The closure must be `#[inline(always)]`, so that
+/// it is compiled once for each instruction set.
+#[inline(always)]
+fn vectorized<R>(kernel: impl FnOnce() -> R) -> R {
     #[cfg(target_arch = "x86_64")]
-    if is_x86_feature_detected!("avx2") {
-        // SAFETY: the CPU supports AVX2, as checked above.
-        return unsafe { count_ones_avx2(bytes) };
+    {
+        #[target_feature(enable = "avx512vpopcntdq")]
+        fn with_avx512<R>(kernel: impl FnOnce() -> R) -> R {
+            kernel()
+        }
+
+        #[target_feature(enable = "avx2")]
+        fn with_avx2<R>(kernel: impl FnOnce() -> R) -> R {
+            kernel()
+        }
+
+        if is_x86_feature_detected!("avx512vpopcntdq") {
+            // SAFETY: the CPU supports this extension of AVX-512, as checked above.
+            return unsafe { with_avx512(kernel) };
+        }
+        if is_x86_feature_detected!("avx2") {
+            // SAFETY: the CPU supports AVX2, as checked above.
+            return unsafe { with_avx2(kernel) };
+        }
     }
-    count_ones_portable(bytes)
+    kernel()
 }
 
-/// The popcount loop compiled for AVX2, which is three times as fast as the baseline version.
-#[cfg(target_arch = "x86_64")]
-#[target_feature(enable = "avx2")]
-fn count_ones_avx2(bytes: &[u8]) -> u64 {
-    count_ones_portable(bytes)
+/// Returns the number of set bits.
+pub(crate) fn count_ones(bytes: &[u8]) -> u64 {
+    vectorized(
+        #[inline(always)]
+        || count_ones_portable(bytes),
+    )
 }
 
 #[inline(always)]
 fn count_ones_portable(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<WORD>();
-    let rest: u64 = rest.iter().map(|b| b.count_ones() as u64).sum();
-    words.iter().map(|word| word_of(word).count_ones() as u64).sum::<u64>() + rest
+    let mut count: u64 = rest.iter().map(|b| b.count_ones() as u64).sum();
+    for word in words {
+        count += u64::from(u64::from_ne_bytes(*word).count_ones());
+    }
+    count
 }
 
 /// Returns the number of set bits in a range, which must lie within `bytes`.
@@ -85,29 +107,29 @@ fn skip(bytes: &[u8], byte: u8) -> usize {
     long * LONG + steps * STEP + rest.iter().take_while(|b| **b == byte).count()
 }
 
-fn word_of(bytes: &[u8]) -> u64 {
-    u64::from_ne_bytes(bytes.try_into().expect("chunks are as long as a word"))
+/// Replaces each byte of `target` with `combine` of it and the byte of `source`, up to the end of the shorter string.
+pub(super) fn combine_into(target: &mut [u8], source: &[u8], combine: impl Fn(u8, u8) -> u8) {
+    vectorized(
+        #[inline(always)]
+        || {
+            for (target, source) in target.iter_mut().zip(source) {
+                *target = combine(*target, *source);
+            }
+        },
+    );
 }
 
-pub(crate) fn and(target: &mut [u8], source: &[u8]) {
-    target.iter_mut().zip(source).for_each(|(t, s)| *t &= s);
-}
-
-pub fn or(target: &mut [u8], source: &[u8]) {
-    target.iter_mut().zip(source).for_each(|(t, s)| *t |= s);
-}
-
-pub(crate) fn xor(target: &mut [u8], source: &[u8]) {
-    target.iter_mut().zip(source).for_each(|(t, s)| *t ^= s);
-}
-
-/// Clears the bits of `target` that are set in `source`.
-pub(crate) fn and_not(target: &mut [u8], source: &[u8]) {
-    target.iter_mut().zip(source).for_each(|(t, s)| *t &= !*s);
-}
-
-pub(crate) fn not(target: &mut [u8]) {
-    target.iter_mut().for_each(|t| *t = !*t);
+/// Adds one source to a count of each bit. `any` has the bits that at least one source has set, and `once` has those
+/// that exactly one source has set.
+pub(super) fn count_into(once: &mut [u8], any: &mut [u8], source: &[u8]) {
+    vectorized(
+        #[inline(always)]
+        || {
+            for ((once, any), source) in once.iter_mut().zip(any).zip(source) {
+                (*once, *any) = (*once & !source | source & !*any, *any | source);
+            }
+        },
+    );
 }
 
 #[cfg(test)]
