@@ -64,6 +64,13 @@ impl LongDouble {
         if text.len() > MAX_TEXT_LEN {
             return None;
         }
+        // Fast path for a plain decimal fraction of up to 19 digits.
+        let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+        if let Some((digits @ 1.., decimals @ 1..)) = float::plain_digits(unsigned) {
+            let (mantissa, exponent) = divided_short(digits, 5u64.pow(decimals as u32).into());
+            let magnitude = rounded(mantissa, exponent - decimals as i64);
+            return Some(LongDouble { negative: unsigned.len() < text.len(), magnitude });
+        }
         let number = scan(text)?;
         let magnitude = match number.magnitude {
             TextMagnitude::Infinity => Magnitude::Infinity,
@@ -131,8 +138,26 @@ impl LongDouble {
 
     /// Returns true if this number is less than `other`. Returns false if either is NaN.
     pub fn is_below(self, other: LongDouble) -> bool {
-        let difference = self.minus(other);
-        difference.negative && !matches!(difference.magnitude, Magnitude::Nan | Magnitude::Finite { mantissa: 0, .. })
+        self.order_key().zip(other.order_key()).is_some_and(|(own, other)| own < other)
+    }
+
+    /// Returns an integer that has the same order as the number, or `None` for NaN.
+    fn order_key(self) -> Option<i128> {
+        let size = match self.magnitude {
+            Magnitude::Finite { mantissa, exponent } => {
+                i128::from(i64::from(exponent) - MIN_LAST_BIT) << MANTISSA_BITS | i128::from(mantissa)
+            }
+            Magnitude::Infinity => i128::MAX,
+            Magnitude::Nan => return None,
+        };
+        Some(if self.negative { -size } else { size })
+    }
+
+    /// Returns true if the number is finite and has no more significant bits than an `f64`.
+    #[inline]
+    pub fn has_f64_precision(self) -> bool {
+        const EXTRA_BITS: u32 = u64::BITS - f64::MANTISSA_DIGITS;
+        matches!(self.magnitude, Magnitude::Finite { mantissa, .. } if mantissa.trailing_zeros() >= EXTRA_BITS)
     }
 
     /// Returns the integer part, or `None` if the number is outside the range of an `i64`.

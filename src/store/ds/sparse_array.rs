@@ -181,6 +181,12 @@ impl<'a> SparseArrayRef<'a> {
         self.nodes(low, high).flat_map(move |node| node.entries(node.positions(low, high)))
     }
 
+    /// Like `range`, without the indexes.
+    #[inline]
+    pub(crate) fn values(self, low: u64, high: u64) -> impl DoubleEndedIterator<Item = Elem<'a>> {
+        self.nodes(low, high).flat_map(move |node| node.values(node.positions(low, high)))
+    }
+
     pub fn iter(self) -> impl DoubleEndedIterator<Item = (u64, Elem<'a>)> {
         self.range(0, MAX_INDEX)
     }
@@ -188,6 +194,24 @@ impl<'a> SparseArrayRef<'a> {
     /// Returns the number of elements with an index in `low..=high`, without visiting them.
     pub(crate) fn count_range(self, low: u64, high: u64) -> usize {
         self.nodes(low, high).map(|node| node.positions(low, high).len()).sum()
+    }
+
+    /// Returns the number of blocks that `for_each_block` would visit. Takes constant time if the array has no gaps.
+    pub(crate) fn count_blocks(self, width: u64) -> u64 {
+        let Some((first, _)) = self.iter().next() else { return 0 };
+        let (last, shift) = (self.end() - 1, width.ilog2());
+        let spanned = (last >> shift) - (first >> shift) + 1;
+        // A block between the first and the last one can be empty only if that many indexes are unused.
+        if spanned <= 2 || last - first + 1 - (self.count() as u64) < width {
+            return spanned;
+        }
+        let (mut blocks, mut previous) = (0, None::<u64>);
+        for node in self.nodes(0, MAX_INDEX) {
+            let continues_block = previous.is_some_and(|previous| previous ^ node.first_index() < width);
+            blocks += (node.count_blocks(width) - usize::from(continues_block)) as u64;
+            previous = node.last_index();
+        }
+        blocks
     }
 
     /// Divides the indexes into aligned blocks of `width`, which is a power of two. Visits the blocks that have elements,
@@ -198,7 +222,9 @@ impl<'a> SparseArrayRef<'a> {
             let mut pos = 0;
             while pos < node.count() {
                 let first = node.index_at(pos);
-                let end = node.rank((first | (width - 1)).saturating_add(1));
+                // In a very sparse array, most blocks have one element and need no search.
+                let is_alone = pos + 1 == node.count() || node.index_at(pos + 1) ^ first >= width;
+                let end = if is_alone { pos + 1 } else { node.rank((first | (width - 1)).saturating_add(1)) };
                 let mut block = Block { first, last: node.index_at(end - 1), count: end - pos };
                 match open {
                     Some(earlier) if earlier.first ^ first < width => {

@@ -5,8 +5,6 @@
 //!
 //! Counterpart in C Redis: `aropCommand`.
 
-use std::ops::ControlFlow;
-
 use redstart_base::longdouble::LongDouble;
 use redstart_base::resp::ReplyBuf;
 
@@ -86,20 +84,14 @@ fn arop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 /// Combines the elements that `convert` accepts. Returns `None` if there are none.
-fn reduce<T: Copy>(
+fn reduce<T>(
     array: Option<ArrayRef<'_>>,
     range: IndexRange,
     convert: impl Fn(Elem<'_>) -> Option<T>,
     combine: impl Fn(T, T) -> T,
 ) -> Option<T> {
-    let mut result = None;
-    range.scan(array?, |_, elem| {
-        if let Some(value) = convert(elem) {
-            result = Some(result.map_or(value, |result| combine(result, value)));
-        }
-        ControlFlow::Continue(())
-    });
-    result
+    let values = array?.values(range.low, range.high).filter_map(convert);
+    if range.is_reversed { values.rev().reduce(combine) } else { values.reduce(combine) }
 }
 
 #[derive(Clone, Copy)]
@@ -117,6 +109,7 @@ impl Number {
         }
     }
 
+    #[inline]
     fn to_float(self) -> LongDouble {
         match self {
             Number::Int(value) => LongDouble::from_i64(value),
@@ -144,7 +137,9 @@ impl Number {
 }
 
 fn parse_float(text: &[u8]) -> Option<LongDouble> {
-    array::as_double(text).map(LongDouble::from_f64).or_else(|| LongDouble::parse(text))
+    let value = LongDouble::parse(text)?;
+    // A value that a double represents exactly is the same however Redis stores it.
+    Some(if value.has_f64_precision() { value } else { array::as_double(text).map_or(value, LongDouble::from_f64) })
 }
 
 #[inline]

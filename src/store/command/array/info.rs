@@ -62,13 +62,13 @@ fn arinfo(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     let limits = ks.settings.limits;
     let array = ks.read_typed::<Array>(call.arg(1), call)?.ok_or(CmdError::NoSuchKey)?;
-    let slices = Slices::of(array, &limits);
-    let (directory_size, directory_blocks) = slices.directory();
+    let slices = if is_full { Slices::of(array, &limits) } else { Slices::default() };
+    let (directory_size, directory_blocks) = directory(array, limits.array_slice_size);
     let counts = [
         ("count", array.count() as u64),
         ("len", array.end()),
         ("next-insert-index", next_index(array).unwrap_or(0)),
-        ("slices", slices.dense + slices.sparse),
+        ("slices", array.count_blocks(limits.array_slice_size)),
         ("directory-size", directory_size),
         ("super-dir-entries", directory_blocks),
         ("slice-size", limits.array_slice_size),
@@ -106,16 +106,13 @@ struct Slices {
     dense_elements: u64,
     sparse: u64,
     sparse_slots: u64,
-    /// The number of directory blocks that have a slice.
-    blocks: u64,
-    last_slice: u64,
 }
 
 impl Slices {
     fn of(array: ArrayRef<'_>, limits: &Limits) -> Slices {
         let mut slices = Slices::default();
         array.for_each_block(limits.array_slice_size, |slice| {
-            let (number, count) = (slice.first >> limits.array_slice_size.ilog2(), slice.count as u64);
+            let count = slice.count as u64;
             if count > limits.array_sparse_kmax {
                 slices.dense += 1;
                 slices.dense_slots += (slice.last - slice.first + 1).next_power_of_two().max(MIN_DENSE_SLOTS);
@@ -124,20 +121,17 @@ impl Slices {
                 slices.sparse += 1;
                 slices.sparse_slots += count.next_power_of_two().max(MIN_SPARSE_SLOTS).min(limits.array_sparse_kmax);
             }
-            if slices.blocks == 0 || number / SLICES_PER_BLOCK != slices.last_slice / SLICES_PER_BLOCK {
-                slices.blocks += 1;
-            }
-            slices.last_slice = number;
         });
         slices
     }
+}
 
-    /// Returns the capacity of the directory and its number of blocks. A directory of low slices has no blocks.
-    fn directory(&self) -> (u64, u64) {
-        if self.last_slice < SLICES_PER_BLOCK {
-            ((self.last_slice + 1).next_power_of_two(), 0)
-        } else {
-            (self.blocks.next_power_of_two().max(MIN_BLOCKS), self.blocks)
-        }
+/// Returns the capacity of the directory and its number of blocks. A directory of low slices has no blocks.
+fn directory(array: ArrayRef<'_>, slice_size: u64) -> (u64, u64) {
+    let last_slice = array.end().saturating_sub(1) / slice_size;
+    if last_slice < SLICES_PER_BLOCK {
+        return ((last_slice + 1).next_power_of_two(), 0);
     }
+    let blocks = array.count_blocks(slice_size * SLICES_PER_BLOCK);
+    (blocks.next_power_of_two().max(MIN_BLOCKS), blocks)
 }

@@ -91,6 +91,17 @@ fn encode<'a>(elem: Elem<'a>, buf: &'a mut [u8; 8]) -> (u64, &'a [u8]) {
     }
 }
 
+/// Returns the element that has the entry `size` in the size column, and its payload at `offset` in `node`.
+#[inline(always)]
+fn decode(node: &[u8], offset: usize, size: u64) -> Elem<'_> {
+    let len = size as usize / 2;
+    if size & 1 == 0 {
+        return Elem::Str(&node[offset..offset + len]);
+    }
+    let zigzag = load(node, offset, len);
+    Elem::Int((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+}
+
 /// A borrowed node.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeRef<'a>(pub(super) &'a [u8]);
@@ -185,29 +196,90 @@ impl<'a> NodeRef<'a> {
     }
 
     #[inline]
-    fn decode(self, offset: usize, size: u64) -> Elem<'a> {
-        let len = size as usize / 2;
-        if size & 1 == 0 {
-            return Elem::Str(&self.0[offset..offset + len]);
-        }
-        let zigzag = load(self.0, offset, len);
-        Elem::Int((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+    pub(super) fn get(self, index: u64) -> Option<Elem<'a>> {
+        let pos = self.rank(index);
+        self.has_index_at(pos, index).then(|| decode(self.0, self.payload_offset(pos), self.size_at(pos)))
     }
 
     #[inline]
-    pub(super) fn get(self, index: u64) -> Option<Elem<'a>> {
-        let pos = self.rank(index);
-        self.has_index_at(pos, index).then(|| self.decode(self.payload_offset(pos), self.size_at(pos)))
+    pub(super) fn values(self, positions: Range<usize>) -> Values<'a> {
+        let payloads = self.payload_offset(positions.start)..self.payload_offset(positions.end);
+        let (column, width) = (&self.0[self.sizes_offset()..], self.widths().size);
+        Values { node: self.0, sizes: &column[positions.start * width..positions.end * width], width, payloads }
     }
 
     #[inline]
     pub(super) fn entries(self, positions: Range<usize>) -> Entries<'a> {
-        let payloads = self.payload_offset(positions.start)..self.payload_offset(positions.end);
-        Entries { node: self, positions, payloads }
+        Entries { node: self, values: self.values(positions.clone()), positions }
+    }
+
+    /// Returns the number of aligned blocks of `width` indexes that have elements. `width` is a power of two, and the
+    /// node must not be empty.
+    pub(super) fn count_blocks(self, width: u64) -> usize {
+        let (first, last) = (self.first_index(), self.index_at(self.count() - 1));
+        let spanned = (last >> width.ilog2()) - (first >> width.ilog2()) + 1;
+        match self.widths().index {
+            // The first and the last block have an element. With consecutive indexes, so do those in between.
+            index_width if index_width == 0 || spanned <= 2 => spanned as usize,
+            1 => self.count_blocks_in_column::<1>(width),
+            2 => self.count_blocks_in_column::<2>(width),
+            4 => self.count_blocks_in_column::<4>(width),
+            _ => self.count_blocks_in_column::<8>(width),
+        }
+    }
+
+    /// Like `count_blocks`, for a node whose indexes have `N` bytes each.
+    fn count_blocks_in_column<const N: usize>(self, width: u64) -> usize {
+        let (first, column) = (self.first_index(), self.0[HEADER..self.sizes_offset()].as_chunks::<N>().0);
+        let index = |stored: &[u8; N]| {
+            let mut word = [0; 8];
+            word[..N].copy_from_slice(stored);
+            first + (u64::from_le_bytes(word).wrapping_sub(first) & mask(N))
+        };
+        1 + column.iter().zip(&column[1..]).filter(|(one, next)| index(one) ^ index(next) >= width).count()
     }
 
     fn all(self) -> Entries<'a> {
         self.entries(0..self.count())
+    }
+}
+
+/// An iterator over some elements of a node, without their indexes.
+#[derive(Clone)]
+pub(super) struct Values<'a> {
+    node: &'a [u8],
+    /// The remaining part of the size column, which has `width` bytes per element.
+    sizes: &'a [u8],
+    width: usize,
+    payloads: Range<usize>,
+}
+
+#[inline(always)]
+fn read_size(entry: &[u8]) -> u64 {
+    if let [size] = entry { u64::from(*size) } else { load(entry, 0, entry.len()) }
+}
+
+impl<'a> Iterator for Values<'a> {
+    type Item = Elem<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Elem<'a>> {
+        let (entry, rest) = self.sizes.split_at_checked(self.width)?;
+        let (offset, size) = (self.payloads.start, read_size(entry));
+        self.sizes = rest;
+        self.payloads.start += size as usize / 2;
+        Some(decode(self.node, offset, size))
+    }
+}
+
+impl DoubleEndedIterator for Values<'_> {
+    #[inline(always)]
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let (rest, entry) = self.sizes.split_at(self.sizes.len().checked_sub(self.width)?);
+        let size = read_size(entry);
+        self.sizes = rest;
+        self.payloads.end -= size as usize / 2;
+        Some(decode(self.node, self.payloads.end, size))
     }
 }
 
@@ -216,7 +288,7 @@ impl<'a> NodeRef<'a> {
 pub(super) struct Entries<'a> {
     node: NodeRef<'a>,
     positions: Range<usize>,
-    payloads: Range<usize>,
+    values: Values<'a>,
 }
 
 impl<'a> Iterator for Entries<'a> {
@@ -224,20 +296,14 @@ impl<'a> Iterator for Entries<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        let pos = self.positions.next()?;
-        let (offset, size) = (self.payloads.start, self.node.size_at(pos));
-        self.payloads.start += size as usize / 2;
-        Some((self.node.index_at(pos), self.node.decode(offset, size)))
+        Some((self.node.index_at(self.positions.next()?), self.values.next()?))
     }
 }
 
 impl DoubleEndedIterator for Entries<'_> {
     #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
-        let pos = self.positions.next_back()?;
-        let size = self.node.size_at(pos);
-        self.payloads.end -= size as usize / 2;
-        Some((self.node.index_at(pos), self.node.decode(self.payloads.end, size)))
+        Some((self.node.index_at(self.positions.next_back()?), self.values.next_back()?))
     }
 }
 

@@ -20,6 +20,7 @@ fn assert_range(array: SparseArrayRef<'_>, model: &Model, low: u64, high: u64) {
     let expected = model.range(low..=high).map(|(&index, value)| (index, Elem::parse(value)));
     assert!(array.range(low, high).eq(expected.clone()), "{low}..={high}");
     assert!(array.range(low, high).rev().eq(expected.clone().rev()), "{low}..={high} in reverse");
+    assert!(array.values(low, high).eq(expected.clone().map(|(_, value)| value)), "{low}..={high} without indexes");
     assert_eq!(array.count_range(low, high), expected.count());
 }
 
@@ -31,6 +32,25 @@ fn assert_blocks(array: SparseArrayRef<'_>, model: &Model, width: u64) {
     let mut blocks = Vec::new();
     array.for_each_block(width, |block| blocks.push(block));
     assert_eq!(blocks, expected);
+    assert_eq!(array.count_blocks(width), expected.len() as u64);
+}
+
+#[test]
+fn sparse_array_counts_its_blocks_for_any_gaps() {
+    let mut rng = Rng::new(2);
+    for max_gap in [1, 2, 200, 600, 70_000, 1 << 40] {
+        for len in [0, 1, 3, 700] {
+            let (mut array, mut model, mut index) = (SparseArray::default(), Model::new(), rng.below(1000));
+            for _ in 0..len {
+                index += 1 + if rng.below(4) == 0 { rng.below(max_gap) } else { 0 };
+                array.set(index, Elem::Int(1));
+                model.insert(index, b"1".to_vec());
+            }
+            for width in [16, 256, 4096, 1 << 23] {
+                assert_blocks(array.as_ref(), &model, width);
+            }
+        }
+    }
 }
 
 #[test]
