@@ -256,6 +256,18 @@ impl Node {
         if id <= self.first {
             return at;
         }
+        // Search from the end whose id is nearer. Readers usually ask for the newest entries.
+        let [first, wanted, last] = [self.first, id, self.last].map(|id| u128::from(id.ms) << 64 | u128::from(id.seq));
+        if last.saturating_sub(wanted) < wanted - first {
+            let mut found = end;
+            while found > at
+                && let earlier = self.before(found)
+                && self.head(earlier).id >= id
+            {
+                found = earlier;
+            }
+            return found;
+        }
         while at < end {
             let head = self.head(at);
             if head.id >= id {

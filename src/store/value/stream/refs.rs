@@ -62,13 +62,12 @@ impl Stream {
         if refs == RefPolicy::Drop {
             self.drop_references(id, steps);
         }
-        if !self.log().contains(id) {
+        if refs == RefPolicy::Acked && self.is_referenced(id) {
+            return if self.log().contains(id) { Deletion::Referenced } else { Deletion::Missing };
+        }
+        if !self.log_mut().delete(id) {
             return Deletion::Missing;
         }
-        if refs == RefPolicy::Acked && self.is_referenced(id) {
-            return Deletion::Referenced;
-        }
-        self.log_mut().delete(id);
         steps.deleted.push(id);
         Deletion::Done
     }
@@ -84,9 +83,8 @@ impl Stream {
             }
             RefPolicy::Drop => {
                 // Only the references to entries that this trim removes are dropped, not those to earlier deletions.
-                let is_pending = |id: &StreamId| self.groups().values().any(|group| group.pending().contains_key(id));
-                let candidates = self.ids_below(threshold).take(self.most_to_trim(threshold, limit));
-                let mut pending: Vec<StreamId> = candidates.filter(is_pending).collect();
+                let candidates = self.ids_below(threshold, StreamId::MAX).take(self.most_to_trim(threshold, limit));
+                let mut pending: Vec<StreamId> = candidates.filter(self.pending_test()).collect();
                 let mut trimmed = self.log_mut().trim(threshold, approx, limit);
                 pending.retain(|id| self.log().is_empty() || *id < self.log().first_id());
                 for id in pending {
@@ -106,9 +104,25 @@ impl Stream {
         }
     }
 
-    /// Iterates over the ids of the entries, oldest first, and stops at a MINID threshold.
-    fn ids_below(&self, threshold: TrimThreshold) -> impl Iterator<Item = StreamId> {
-        let ids = self.log().range(StreamId::MIN, StreamId::MAX).map(|entry| entry.id);
+    /// Returns a function that tests whether an id is pending in some group. The ids must be passed in ascending order,
+    /// so that the function can step through each PEL instead of searching it.
+    fn pending_test(&self) -> impl FnMut(&StreamId) -> bool {
+        let lists = self.groups().values().map(Group::pending).filter(|list| !list.is_empty());
+        let mut cursors: Vec<_> = lists.map(|list| (list, list.range(..).peekable())).collect();
+        move |id| {
+            cursors.iter_mut().any(|(list, cursor)| {
+                // Search past any number of lower ids, such as those of deleted entries.
+                if cursor.peek().is_some_and(|(pending, _)| *pending < id) {
+                    *cursor = list.range(*id..).peekable();
+                }
+                cursor.next_if(|(pending, _)| *pending == id).is_some()
+            })
+        }
+    }
+
+    /// Iterates over the ids of the entries up to `last`, oldest first, and stops at a MINID threshold.
+    fn ids_below(&self, threshold: TrimThreshold, last: StreamId) -> impl Iterator<Item = StreamId> {
+        let ids = self.log().range(StreamId::MIN, last).map(|entry| entry.id);
         ids.take_while(move |id| !matches!(threshold, TrimThreshold::MinId(min) if *id >= min))
     }
 
@@ -121,11 +135,53 @@ impl Stream {
         (if limit == 0 { surplus } else { surplus.min(limit) }) as usize
     }
 
+    /// Iterates over the ids of the entries that ACKED may trim. The entries that the slowest group has yet to read are
+    /// not visited, so their number does not affect the cost.
+    fn unreferenced_ids(&self, threshold: TrimThreshold) -> impl Iterator<Item = StreamId> {
+        let delivered = self.groups().values().map(|group| group.last_id).min().unwrap_or(StreamId::MAX);
+        let mut is_pending = self.pending_test();
+        self.ids_below(threshold, delivered).filter(move |id| !is_pending(id))
+    }
+
     fn trim_acknowledged(&mut self, threshold: TrimThreshold, limit: u64) -> Trimmed {
-        let unreferenced = self.ids_below(threshold).filter(|id| !self.is_referenced(*id));
-        let to_delete: Vec<StreamId> = unreferenced.take(self.most_to_trim(threshold, limit)).collect();
+        let most = self.most_to_trim(threshold, limit);
+        if most == 0 {
+            return Trimmed::default();
+        }
+        let to_delete: Vec<StreamId> = self.unreferenced_ids(threshold).take(most).collect();
         self.log_mut().delete_all(&to_delete);
         let steps = DeletionSteps { deleted: to_delete, ..DeletionSteps::default() };
         Trimmed { removed: steps.deleted.len() as u64, steps, ..Trimmed::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use redstart_base::hash::HashSeed;
+    use redstart_base::rng::Rng;
+
+    use super::*;
+    use crate::value::Limits;
+
+    #[test]
+    fn acked_trim_selects_exactly_the_unreferenced_entries() {
+        let (mut rng, limits) = (Rng::new(1), Limits::new(HashSeed::new(1)));
+        let id = |n: u64| StreamId { ms: n / 3 + 1, seq: n % 3 };
+        for _ in 0..100 {
+            let mut stream = Stream::new();
+            for n in (0..300).filter(|_| rng.below(5) > 0) {
+                stream.log_mut().append(id(n), [&b"f"[..], b"v"].into_iter(), &limits);
+            }
+            for name in 0..rng.index(4) as u8 {
+                let mut group = Group::new(id(rng.below(320)), 0);
+                let (consumer, share) = (group.add_consumer(b"c", 0).unwrap(), rng.below(5));
+                (0..300).filter(|_| rng.below(4) < share).for_each(|n| _ = group.deliver(id(n), consumer, 0));
+                stream.groups_mut().insert([name].into(), group);
+            }
+            let min = id(rng.below(400));
+            let existing = (0..300).map(id).filter(|id| stream.log().contains(*id));
+            let expected = existing.filter(|id| *id < min && !stream.is_referenced(*id));
+            assert!(stream.unreferenced_ids(TrimThreshold::MinId(min)).eq(expected));
+        }
     }
 }
