@@ -264,18 +264,22 @@ pub(crate) fn count(hll: &[u8]) -> Result<u64, Corrupt> {
 pub(crate) fn count_registers(registers: &Registers) -> u64 {
     // There are only about a dozen distinct register values, so one vectorised pass per value is faster than a scalar
     // pass over the registers.
-    const LANES: usize = 64;
-    const ROWS: usize = 32;
+    const BLOCK: usize = 2048;
     let mut histogram = [0; 64];
-    for block in registers.as_chunks::<{ LANES * ROWS }>().0 {
+    for block in registers.as_chunks::<BLOCK>().0 {
         let (least, most) = block.iter().fold((u8::MAX, 0), |(least, most), own| (least.min(*own), most.max(*own)));
         for value in least..=most {
-            let mut lanes = [0u8; LANES];
-            for row in block.as_chunks::<LANES>().0 {
-                lanes.iter_mut().zip(row).for_each(|(count, own)| *count += u8::from(*own == value));
-            }
-            histogram[usize::from(value)] += lanes.iter().map(|count| u32::from(*count)).sum::<u32>();
+            histogram[usize::from(value)] += count_equal(block, value);
         }
     }
     estimate(&histogram)
+}
+
+/// Returns the number of registers that equal `value`. If this function is inlined into a loop over the values, the
+/// compiler generates code that is ten times slower.
+#[inline(never)]
+fn count_equal<const N: usize>(registers: &[u8; N], value: u8) -> u32 {
+    // The count of a row fits in a byte, which lets the compiler compare many registers at once.
+    let in_row = |row: &[u8; 128]| row.iter().fold(0, |count, own| count + u8::from(*own == value));
+    registers.as_chunks().0.iter().map(|row| u32::from(in_row(row))).sum()
 }
