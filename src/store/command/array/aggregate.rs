@@ -63,13 +63,9 @@ fn arop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let array = ks.read_typed::<Array>(call.arg(1), call)?;
     let (args, reply) = (call.args, &mut *call.reply);
     match operation {
-        Operation::Sum => write_number(reply, reduce(array, range, Number::of, Number::plus)),
-        Operation::Min => {
-            write_number(reply, reduce(array, range, Number::of, |a, b| if b.is_below(a) { b } else { a }))
-        }
-        Operation::Max => {
-            write_number(reply, reduce(array, range, Number::of, |a, b| if a.is_below(b) { b } else { a }))
-        }
+        Operation::Sum => write_number(reply, reduce_numbers(array, range, i64::checked_add, Number::plus)),
+        Operation::Min => write_number(reply, reduce_numbers(array, range, |a, b| Some(a.min(b)), Number::lower)),
+        Operation::Max => write_number(reply, reduce_numbers(array, range, |a, b| Some(a.max(b)), Number::higher)),
         Operation::And => write_bits(reply, reduce(array, range, integer_part, |a, b| a & b)),
         Operation::Or => write_bits(reply, reduce(array, range, integer_part, |a, b| a | b)),
         Operation::Xor => write_bits(reply, reduce(array, range, integer_part, |a, b| a ^ b)),
@@ -92,6 +88,41 @@ fn reduce<T>(
 ) -> Option<T> {
     let values = array?.values(range.low, range.high).filter_map(convert);
     if range.is_reversed { values.rev().reduce(combine) } else { values.reduce(combine) }
+}
+
+/// Combines the numeric elements. `combine_ints` is the fast path for two integers, and returns `None` on overflow.
+fn reduce_numbers(
+    array: Option<ArrayRef<'_>>,
+    range: IndexRange,
+    combine_ints: impl Fn(i64, i64) -> Option<i64>,
+    combine: impl Fn(Number, Number) -> Number,
+) -> Option<Number> {
+    let mut result = None;
+    // An integer is updated in place, because copying a whole `Number` takes longer than decoding an element.
+    let add = |elem| {
+        if let (Some(Number::Int(a)), Elem::Int(b)) = (&mut result, elem)
+            && let Some(combined) = combine_ints(*a, b)
+        {
+            *a = combined;
+        } else {
+            accumulate(&mut result, elem, &combine);
+        }
+    };
+    let values = array?.values(range.low, range.high);
+    if range.is_reversed {
+        values.rev().for_each(add);
+    } else {
+        values.for_each(add);
+    }
+    result
+}
+
+/// The slow path of `reduce_numbers`. It is not inlined, so that the loop over integers stays small.
+#[inline(never)]
+fn accumulate(result: &mut Option<Number>, elem: Elem<'_>, combine: impl Fn(Number, Number) -> Number) {
+    if let Some(value) = Number::of(elem) {
+        *result = Some(result.map_or(value, |result| combine(result, value)));
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -117,22 +148,16 @@ impl Number {
         }
     }
 
-    #[inline]
     fn plus(self, other: Number) -> Number {
-        if let (Number::Int(a), Number::Int(b)) = (self, other)
-            && let Some(sum) = a.checked_add(b)
-        {
-            return Number::Int(sum);
-        }
         Number::Float(self.to_float().add(other.to_float()))
     }
 
-    #[inline]
-    fn is_below(self, other: Number) -> bool {
-        match (self, other) {
-            (Number::Int(a), Number::Int(b)) => a < b,
-            _ => self.to_float().is_below(other.to_float()),
-        }
+    fn lower(self, other: Number) -> Number {
+        if other.to_float().is_below(self.to_float()) { other } else { self }
+    }
+
+    fn higher(self, other: Number) -> Number {
+        if self.to_float().is_below(other.to_float()) { other } else { self }
     }
 }
 
