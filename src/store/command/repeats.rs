@@ -11,11 +11,11 @@ use redstart_base::rng::Rng;
 
 use crate::call::{CmdError, CmdResult};
 
-/// The maximum size of the elements of one reply. It equals the default maximum size of a string.
-const MAX_BYTES: usize = 512 << 20;
+/// The maximum size of the elements of one reply. It admits a million members of 100 bytes.
+const MAX_BYTES: usize = 128 << 20;
 /// The size of the shortest element, an empty bulk string.
 const MIN_ELEMENT_BYTES: usize = b"$0\r\n\r\n".len();
-const TOO_LARGE: CmdError = CmdError::Fixed("ERR value is out of range, the reply would be larger than 512 MiB");
+const TOO_LARGE: CmdError = CmdError::Fixed("ERR value is out of range, the reply would be larger than 128 MiB");
 
 /// Calls `draw` `count` times to append a random element to `reply`. Fails if the elements would exceed `MAX_BYTES`.
 /// The element must depend only on the generator that `draw` receives.

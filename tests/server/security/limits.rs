@@ -9,9 +9,9 @@ use nix::sys::resource::{Resource, setrlimit};
 use crate::harness::running::RunningProcess;
 use crate::harness::{Client, Reply, Server, TempDir, binary, error, status};
 
-/// Less than the largest permitted reply, which the server therefore cannot build before it refuses.
+/// Less than the replies that the tests request, which the server therefore cannot build before it refuses.
 const MEMORY_CAP: u64 = 400 << 20;
-const TOO_LARGE: &str = "ERR value is out of range, the reply would be larger than 512 MiB";
+const TOO_LARGE: &str = "ERR value is out of range, the reply would be larger than 128 MiB";
 /// Each command with the key that `fill` creates for it.
 const RANDOM_COMMANDS: [[&str; 2]; 4] =
     [["SRANDMEMBER", "set"], ["HRANDFIELD", "hash"], ["ZRANDMEMBER", "zset"], ["VRANDMEMBER", "vectors"]];
@@ -42,7 +42,7 @@ fn random_members_with_a_huge_negative_count_are_refused() {
     let mut client = server.client();
     fill(&mut client, "a");
     for [command, key] in RANDOM_COMMANDS {
-        for count in ["-100000000", "-9223372036854775807"] {
+        for count in ["-23000000", "-70000000", "-100000000", "-9223372036854775807"] {
             assert_eq!(client.call(&[command, key, count]), error(TOO_LARGE), "{command} {count}");
             assert_eq!(client.call(&[command, "missing", count]), Reply::Array(Vec::new()));
         }
@@ -65,11 +65,14 @@ fn random_members_are_limited_by_the_size_of_the_reply() {
     fill(&mut client, &large);
     for [command, key] in RANDOM_COMMANDS {
         assert_eq!(client.call(&[command, key, "-6000"]), error(TOO_LARGE), "{command}");
+        assert_eq!(client.call(&[command, key, "-1400"]), error(TOO_LARGE), "{command}");
         assert_eq!(client.call(&[command, key, "-3"]).list().len(), 3);
     }
     client.call(&["HSET", "values", "field", &large]);
     assert_eq!(client.call(&["HRANDFIELD", "values", "-6000", "WITHVALUES"]), error(TOO_LARGE));
     assert_eq!(client.call(&["HRANDFIELD", "values", "-6000"]).list().len(), 6000);
+    let peak_kb: u64 = server.proc_status("VmHWM").parse().unwrap();
+    assert!(peak_kb < 128 << 10, "a refused reply was built first: {peak_kb} kB");
 }
 
 /// When the large member is drawn first, the reply seems to need 600 MB. It needs about 30 MB.
