@@ -179,8 +179,17 @@ impl SlotSet {
         self.0.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word))
     }
 
+    /// Returns the positions of the set bits. Most sets are sparse, so empty blocks are skipped first.
+    fn positions(&self) -> impl Iterator<Item = u16> {
+        const WORDS: usize = 8;
+        let blocks = self.0.as_chunks::<8>().0.as_chunks::<WORDS>().0.iter();
+        let blocks = blocks.map(|block| block.map(u64::from_le_bytes)).enumerate();
+        let used = blocks.filter(|(_, words)| words.iter().fold(0, |all, word| all | word) != 0);
+        set_bit_positions(used.flat_map(|(number, words)| (WORDS * number..).zip(words)))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
-        set_bit_positions(self.words()).map(Slot)
+        self.positions().map(Slot)
     }
 
     /// Returns the slots as inclusive ranges.
@@ -190,13 +199,13 @@ impl SlotSet {
             .words()
             .chain([0])
             .scan(0, |before, word| Some(word ^ (word << 1 | std::mem::replace(before, word) >> 63)));
-        let positions: Vec<u16> = set_bit_positions(changes).collect();
+        let positions: Vec<u16> = set_bit_positions(changes.enumerate()).collect();
         positions.as_chunks().0.iter().map(|[first, end]| (Slot(*first), Slot(end - 1))).collect()
     }
 
     /// Splits the whole slot space into inclusive ranges, starting a new range at each slot in this set.
     pub fn split_ranges(&self) -> impl Iterator<Item = (Slot, Slot)> {
-        let ends = set_bit_positions(self.words()).filter(|position| *position > 0).chain([SLOTS as u16]);
+        let ends = self.positions().filter(|position| *position > 0).chain([SLOTS as u16]);
         ends.scan(0, |first, end| Some((Slot(std::mem::replace(first, end)), Slot(end - 1))))
     }
 
@@ -206,9 +215,9 @@ impl SlotSet {
     }
 }
 
-/// Returns the positions of the set bits.
-fn set_bit_positions(words: impl Iterator<Item = u64>) -> impl Iterator<Item = u16> {
-    words.enumerate().filter(|(_, word)| *word != 0).flat_map(|(number, word)| {
+/// Returns the positions of the set bits. Each word comes with its index.
+fn set_bit_positions(words: impl Iterator<Item = (usize, u64)>) -> impl Iterator<Item = u16> {
+    words.filter(|(_, word)| *word != 0).flat_map(|(number, word)| {
         let rests = std::iter::successors(Some(word), |rest| Some(rest & (rest - 1)).filter(|rest| *rest != 0));
         rests.map(move |rest| 64 * number as u16 + rest.trailing_zeros() as u16)
     })

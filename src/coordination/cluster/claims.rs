@@ -44,6 +44,17 @@ pub struct Owners {
     cache: Option<(Peer, u64, SlotSet)>,
 }
 
+/// The result of [`Owners::ranges_by_owner`].
+pub struct RangesByOwner(Vec<(Slot, Slot, Peer)>);
+
+impl RangesByOwner {
+    /// Returns the first and the last slot of each of a node's ranges, in ascending order.
+    pub fn of(&self, peer: Peer) -> impl ExactSizeIterator<Item = (Slot, Slot)> {
+        let rest = &self.0[self.0.partition_point(|(.., owner)| *owner < peer)..];
+        rest[..rest.partition_point(|(.., owner)| *owner == peer)].iter().map(|(first, last, _)| (*first, *last))
+    }
+}
+
 impl Default for Owners {
     fn default() -> Owners {
         Owners {
@@ -96,6 +107,13 @@ impl Owners {
     /// Returns the assigned slots as ascending ranges: first slot, last slot and owner.
     pub fn ranges(&self) -> impl Iterator<Item = (Slot, Slot, Peer)> {
         self.borders.split_ranges().filter_map(|(first, last)| Some((first, last, self.of(first)?)))
+    }
+
+    /// Returns the same ranges as `ranges`, sorted by owner first.
+    pub fn ranges_by_owner(&self) -> RangesByOwner {
+        let mut ranges: Vec<_> = self.ranges().collect();
+        ranges.sort_by_key(|(.., owner)| *owner);
+        RangesByOwner(ranges)
     }
 
     fn write_owner(&mut self, slot: Slot, owner: Option<Peer>) {

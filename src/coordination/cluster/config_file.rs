@@ -13,7 +13,6 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use redstart_base::ids::RunId;
 use redstart_base::millis::Millis;
@@ -55,68 +54,92 @@ impl std::fmt::Display for ParseError {
     }
 }
 
-impl Cluster {
-    /// Returns a node's flags as a comma-separated list.
-    pub(crate) fn flags_text(flags: Flags) -> String {
-        let words: Vec<&str> = FLAG_NAMES.iter().filter(|(flag, _)| flags.has(*flag)).map(|(_, word)| *word).collect();
-        if words.is_empty() { "noflags".to_owned() } else { words.join(",") }
-    }
+fn write_text(out: &mut Vec<u8>, separator: u8, text: &[u8]) {
+    out.push(separator);
+    out.extend_from_slice(text);
+}
 
-    /// Returns a node's line of CLUSTER NODES for `client`, or its line of nodes.conf if `client` is `None`. The line
-    /// has no terminator.
-    pub fn describe(&self, facts: &Facts, peer: Peer, slots: &SlotSet, client: Option<ClientTransport>) -> String {
+fn write_number(out: &mut Vec<u8>, separator: u8, number: u64) {
+    out.push(separator);
+    num::write_u64(out, number);
+}
+
+/// Appends a space and a node's flags as a comma-separated list.
+fn write_flags(out: &mut Vec<u8>, flags: Flags) {
+    let mut words = FLAG_NAMES.iter().filter(|(flag, _)| flags.has(*flag)).map(|(_, word)| *word);
+    write_text(out, b' ', words.next().unwrap_or("noflags").as_bytes());
+    words.for_each(|word| write_text(out, b',', word.as_bytes()));
+}
+
+impl Cluster {
+    /// Appends a node's line of CLUSTER NODES for `client`, or its line of nodes.conf if `client` is `None`. The line
+    /// has no terminator. It avoids `std::fmt`, because clients poll CLUSTER NODES and it can have thousands of ranges.
+    pub fn write_node_line(
+        &self,
+        out: &mut Vec<u8>,
+        facts: &Facts,
+        peer: Peer,
+        ranges: impl IntoIterator<Item = (Slot, Slot)>,
+        client: Option<ClientTransport>,
+    ) {
         let node = &self.nodes()[peer];
         let (host, port) =
             client.map_or((node.address.host, node.address.port), |client| self.client_address(node, client));
-        let mut text = format!("{} {host}:{port}@{}", node.id, node.address.bus_port);
+        out.extend_from_slice(node.id.as_bytes());
+        write_text(out, b' ', host.as_bytes());
+        write_number(out, b':', port.into());
+        write_number(out, b'@', node.address.bus_port.into());
         if !node.hostname.is_empty() {
-            let _ = write!(text, ",{}", String::from_utf8_lossy(&node.hostname));
+            write_text(out, b',', String::from_utf8_lossy(&node.hostname).as_bytes());
         }
-        let (flags, master) = (node.flags, node.master);
+        write_flags(out, node.flags);
+        write_text(out, b' ', node.master.map_or(b"-".as_slice(), |master| self.nodes()[master].id.as_bytes()));
+        for at in [node.ping_sent, node.pong_received] {
+            out.push(b' ');
+            // Convert monotonic time to Unix time.
+            num::write_i64(out, at.map_or(0, |at| facts.wall.plus(at.since(facts.now)).0));
+        }
         let epoch = match client {
-            None => self.epoch_to_exceed(master.unwrap_or(peer)),
-            Some(_) => self.nodes[master.unwrap_or(peer)].config_epoch,
+            None => self.epoch_to_exceed(node.master.unwrap_or(peer)),
+            Some(_) => self.nodes[node.master.unwrap_or(peer)].config_epoch,
         };
-        let master = master.map_or_else(|| "-".to_owned(), |master| self.nodes()[master].id.to_string());
-        // Convert monotonic time to Unix time.
-        let wall = |at: Option<Millis>| at.map_or(0, |at| facts.wall.plus(at.since(facts.now)).0);
+        write_number(out, b' ', epoch);
         let link = if peer == MYSELF || matches!(node.link, Link::Up { .. }) { "connected" } else { "disconnected" };
-        let (ping, pong) = (wall(node.ping_sent), wall(node.pong_received));
-        let _ = write!(text, " {} {master} {ping} {pong} {epoch} {link}", Cluster::flags_text(flags));
-        if !slots.is_empty() {
-            let _ = write!(text, " {slots}");
+        write_text(out, b' ', link.as_bytes());
+        for (first, last) in ranges {
+            write_number(out, b' ', first.index() as u64);
+            if last != first {
+                write_number(out, b'-', last.index() as u64);
+            }
         }
         // A replica omits open slot migrations from CLUSTER NODES. The replica's list of them lags behind the master's,
         // and tools would mistake a stale entry for an unfinished migration.
         if peer == MYSELF && (node.is_master() || client.is_none()) {
             for (moves, arrow) in [(&self.owners().migrating, "->-"), (&self.owners().importing, "-<-")] {
                 for (slot, other) in moves {
-                    let _ = write!(text, " [{slot}{arrow}{}]", self.nodes()[*other].id);
+                    write_text(out, b' ', format!("[{slot}{arrow}{}]", self.nodes()[*other].id).as_bytes());
                 }
             }
         }
-        text
     }
 
-    /// Returns all assigned slots, grouped by owner.
-    pub fn slots_by_owner(&self) -> BTreeMap<Peer, SlotSet> {
-        let mut by_owner: BTreeMap<Peer, SlotSet> = Default::default();
-        for (first, last, owner) in self.owners().ranges() {
-            by_owner.entry(owner).or_default().insert_range(first, last);
+    /// Returns one line per node, with the `added` slots on this node's line. For nodes.conf (`client` is `None`), nodes
+    /// in handshake are omitted.
+    pub fn node_lines(&self, facts: &Facts, added: Option<&SlotSet>, client: Option<ClientTransport>) -> Vec<u8> {
+        const LINE_CAPACITY: usize = 160;
+        let ranges = self.owners().ranges_by_owner();
+        let mut out = Vec::with_capacity(LINE_CAPACITY * self.nodes().len());
+        for (peer, _) in self.nodes().iter().filter(|(_, node)| !(client.is_none() && node.is_in_handshake())) {
+            if let Some(added) = added.filter(|_| peer == MYSELF) {
+                let mut own = added.clone();
+                ranges.of(peer).for_each(|(first, last)| own.insert_range(first, last));
+                self.write_node_line(&mut out, facts, peer, own.ranges(), client);
+            } else {
+                self.write_node_line(&mut out, facts, peer, ranges.of(peer), client);
+            }
+            out.push(b'\n');
         }
-        by_owner
-    }
-
-    /// Returns one line per node. For nodes.conf (`client` is `None`), nodes in handshake are omitted.
-    pub fn nodes_text(&self, facts: &Facts, client: Option<ClientTransport>) -> String {
-        self.node_lines(facts, &self.slots_by_owner(), client)
-    }
-
-    fn node_lines(&self, facts: &Facts, slots: &BTreeMap<Peer, SlotSet>, client: Option<ClientTransport>) -> String {
-        let none = SlotSet::default();
-        let shown = self.nodes().iter().filter(|(_, node)| !(client.is_none() && node.is_in_handshake()));
-        let line = |peer| self.describe(facts, peer, slots.get(&peer).unwrap_or(&none), client) + "\n";
-        shown.map(|(peer, _)| line(peer)).collect()
+        out
     }
 
     /// Returns the contents of nodes.conf.
@@ -126,8 +149,6 @@ impl Cluster {
 
     /// Returns the contents of nodes.conf, with the `added` slots on this node's line.
     pub fn config_text_with_slots(&self, facts: &Facts, added: &SlotSet) -> String {
-        let mut slots = self.slots_by_owner();
-        slots.entry(MYSELF).or_default().add_all(added);
         let (current, voted) = (self.epoch_to_store(), self.last_vote_epoch());
         let keys = match self.data.had_keys {
             true if self.data.has_position_file => " hadKeys 1 positionFile 1",
@@ -142,7 +163,7 @@ impl Cluster {
         let shard = self.nodes().me().shard.map_or_else(String::new, |id| format!(" shardId {id}"));
         let rest = format!("{unchecked}{voters_epoch}{pinned}{}{}", self.open_vote_vars(), self.access_vars());
         let vars = format!("vars currentEpoch {current} lastVoteEpoch {voted}{shard}{keys}{foreign}{aof}{rest}\n");
-        self.node_lines(facts, &slots, None) + &vars
+        String::from_utf8_lossy(&self.node_lines(facts, Some(added), None)).into_owned() + &vars
     }
 
     /// Returns the slots on this node's line of a nodes.conf, or `None` if that line is missing or invalid.

@@ -87,8 +87,8 @@ pub struct SocketAddrs {
 pub struct Client {
     pub id: ClientId,
     pub stream: Stream,
-    /// Cached socket addresses. Filled in when a command first lists or filters all clients, since such commands tend
-    /// to repeat.
+    /// Cached socket addresses. Filled in by the commands that report or filter them, since such commands tend to
+    /// repeat.
     pub cached_addrs: Option<Box<SocketAddrs>>,
     pub token: mio::Token,
     pub flags: Flags,

@@ -272,7 +272,7 @@ fn keys_in_slot(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     }
     let keys = srv.some_keys_in_slot(call.db(), slot, count);
     call.reply.array(keys.len());
-    keys.iter().for_each(|key| call.reply.bulk(key));
+    keys.for_each(|key| call.reply.bulk(key));
     Ok(())
 }
 

@@ -4,15 +4,15 @@
 //!
 //! Counterpart in C Redis: `clusterReplyMultiBulkSlots`, `clusterReplyShards`, `addReplyClusterLinksDescription`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use redstart_base::resp::ReplyBuf;
-use redstart_coordination::cluster::nodes::Nodes;
+use redstart_coordination::cluster::nodes::{Host, Nodes};
 use redstart_coordination::cluster::wire::Kind;
-use redstart_coordination::cluster::{ClientTransport, Cluster, Flags, MYSELF, Node, Peer, SLOTS, SlotSet};
+use redstart_coordination::cluster::{ClientTransport, Cluster, Flags, MYSELF, Node, Peer, SLOTS};
 use redstart_store::call::{Call, CmdError, CmdResult};
-use redstart_store::config::ClusterEndpointType;
+use redstart_store::config::{ClusterEndpointType, Config};
 
 use super::commands::{core, node_of};
 use super::voters::count_voters;
@@ -40,7 +40,7 @@ impl Server {
         let announces_host = |node: &Node| !node.client_address.ipv4.is_empty() || !node.client_address.ipv6.is_empty();
         let matters =
             self.cluster.as_ref().is_some_and(|own| own.core.nodes().iter().any(|(_, node)| announces_host(node)));
-        let is_ipv6 = matters && client.stream.local().is_some_and(|address| address.ip().to_canonical().is_ipv6());
+        let is_ipv6 = matters && client.addrs().local.is_some_and(|address| address.ip().to_canonical().is_ipv6());
         ClientTransport { is_tls: client.stream.is_tls(), is_ipv6 }
     }
 
@@ -106,7 +106,7 @@ fn caller_transport(srv: &Server, call: &Call<'_>) -> ClientTransport {
 pub(super) fn nodes(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     let facts = srv.cluster_facts();
     let client = Some(caller_transport(srv, call));
-    call.reply.verbatim("txt", core(srv)?.nodes_text(&facts, client).as_bytes());
+    call.reply.verbatim("txt", &core(srv)?.node_lines(&facts, None, client));
     Ok(())
 }
 
@@ -118,77 +118,94 @@ pub(super) fn replicas(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !core.nodes()[master].is_master() {
         return Err(CmdError::Fixed("ERR The specified node is not a master"));
     }
-    let none = SlotSet::default();
-    let replicas = replicas_in_order(core.nodes(), master);
-    let lines: Vec<String> = replicas.iter().map(|(peer, _)| core.describe(&facts, *peer, &none, client)).collect();
-    call.reply.array(lines.len());
-    lines.iter().for_each(|line| call.reply.bulk(line.as_bytes()));
-    Ok(())
-}
-
-/// Returns the replicas of a master sorted by id, so that all nodes report the same order.
-fn replicas_in_order(nodes: &Nodes, master: Peer) -> Vec<(Peer, &Node)> {
-    let mut replicas: Vec<(Peer, &Node)> = nodes.replicas_of(master).collect();
-    replicas.sort_unstable_by_key(|(_, node)| node.id);
-    replicas
-}
-
-/// Returns a master, followed by those of its replicas that have data and have not failed.
-fn shard_of(nodes: &Nodes, master: Peer, own_offset: u64) -> Vec<Peer> {
-    let offset = |peer: Peer, node: &Node| if peer == MYSELF { own_offset } else { node.offset };
-    let serves = |(peer, node): &(Peer, &Node)| !node.has_failed() && offset(*peer, node) > 0;
-    let replicas = replicas_in_order(nodes, master).into_iter().filter(serves).map(|(peer, _)| peer);
-    std::iter::once(master).chain(replicas).collect()
-}
-
-pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    let facts = srv.cluster_facts();
-    let core = core(srv)?;
-    let offset = core.advertised_offset(&facts);
-    let client = &srv.clients[call.caller.client.index];
-    let transport = srv.transport_of(client);
-    let ranges: Vec<_> = core.owners().ranges().collect();
-    call.reply.array(ranges.len());
-    for (first, last, owner) in ranges {
-        let shard = shard_of(core.nodes(), owner, offset);
-        call.reply.array(2 + shard.len());
-        call.reply.len_of(first.index());
-        call.reply.len_of(last.index());
-        for peer in shard {
-            let node = &core.nodes()[peer];
-            call.reply.array(4);
-            let (host, port) = address_for(core, node, client, transport);
-            match srv.config.cluster_preferred_endpoint_type {
-                ClusterEndpointType::Ip => call.reply.bulk(host.as_bytes()),
-                ClusterEndpointType::Hostname => {
-                    call.reply.bulk(preferred_endpoint(&srv.config, node, &host).as_bytes())
-                }
-                ClusterEndpointType::UnknownEndpoint => call.reply.null(),
-            }
-            call.reply.int(port.into());
-            call.reply.bulk(node.id.as_bytes());
-            write_network_metadata(call.reply, node, &host, srv.config.cluster_preferred_endpoint_type);
-        }
+    let replicas = Replicas::new(core.nodes());
+    call.reply.array(replicas.of(master).len());
+    for (peer, _) in replicas.of(master) {
+        let mut line = Vec::new();
+        core.write_node_line(&mut line, &facts, peer, [], client);
+        call.reply.bulk(&line);
     }
     Ok(())
 }
 
+/// All replicas, sorted by master so that a shard needs no scan of the node table. The replicas of a master are sorted
+/// by id, so that all nodes report the same order.
+struct Replicas<'a>(Vec<(Peer, Peer, &'a Node)>);
+
+impl<'a> Replicas<'a> {
+    fn new(nodes: &'a Nodes) -> Replicas<'a> {
+        let mut all: Vec<_> = nodes.iter().filter_map(|(peer, node)| Some((node.master?, peer, node))).collect();
+        all.sort_unstable_by(|a, b| (a.0, &a.2.id).cmp(&(b.0, &b.2.id)));
+        Replicas(all)
+    }
+
+    fn of(&self, master: Peer) -> impl ExactSizeIterator<Item = (Peer, &'a Node)> {
+        let rest = &self.0[self.0.partition_point(|(own, ..)| *own < master)..];
+        rest[..rest.partition_point(|(own, ..)| *own == master)].iter().map(|(_, peer, node)| (*peer, *node))
+    }
+}
+
+pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    srv.clients[call.caller.client.index].cache_addrs();
+    let core = core(srv)?;
+    let own_offset = core.advertised_offset(&srv.cluster_facts());
+    let client = &srv.clients[call.caller.client.index];
+    let (nodes, transport) = (core.nodes(), srv.transport_of(client));
+    let replicas = Replicas::new(nodes);
+    // A replica is listed if it has data and has not failed.
+    let serves = |(peer, node): &(Peer, &Node)| {
+        !node.has_failed() && (if *peer == MYSELF { own_offset } else { node.offset }) > 0
+    };
+    // A shard can have thousands of ranges, so its nodes are encoded once. `shards` has their count and their position.
+    let (mut encoded, mut shards) = (ReplyBuf::new(call.reply.proto), BTreeMap::new());
+    let ranges: Vec<_> = core.owners().ranges().collect();
+    call.reply.array(ranges.len());
+    for (first, last, owner) in ranges {
+        let (count, position) = shards.entry(owner).or_insert_with(|| {
+            let (start, mut count) = (encoded.len(), 0);
+            for (_, node) in std::iter::once((owner, &nodes[owner])).chain(replicas.of(owner).filter(serves)) {
+                write_endpoint(&mut encoded, &srv.config, node, address_for(core, node, client, transport));
+                count += 1;
+            }
+            (count, start..encoded.len())
+        });
+        call.reply.array(2 + *count);
+        call.reply.len_of(first.index());
+        call.reply.len_of(last.index());
+        call.reply.raw(&encoded.bytes()[position.clone()]);
+    }
+    Ok(())
+}
+
+/// Writes one node of a range in CLUSTER SLOTS.
+fn write_endpoint(reply: &mut ReplyBuf, config: &Config, node: &Node, (host, port): (Host, u16)) {
+    reply.array(4);
+    match config.cluster_preferred_endpoint_type {
+        ClusterEndpointType::Ip => reply.bulk(host.as_bytes()),
+        ClusterEndpointType::Hostname => reply.bulk(preferred_endpoint(config, node, host.as_str()).as_bytes()),
+        ClusterEndpointType::UnknownEndpoint => reply.null(),
+    }
+    reply.int(port.into());
+    reply.bulk(node.id.as_bytes());
+    write_network_metadata(reply, node, &host, config.cluster_preferred_endpoint_type);
+}
+
 /// Returns a node's address for a client. If this node has not learned its own IP address, it reports the one that the
 /// client connected to.
-fn address_for(core: &Cluster, node: &Node, client: &Client, transport: ClientTransport) -> (String, u16) {
+fn address_for(core: &Cluster, node: &Node, client: &Client, transport: ClientTransport) -> (Host, u16) {
     let (host, port) = core.client_address(node, transport);
-    let reached = (host.is_empty() && node.flags.has(Flags::MYSELF)).then(|| client.stream.local()).flatten();
-    (reached.map_or_else(|| host.to_string(), |address| address.ip().to_canonical().to_string()), port)
+    let reached = (host.is_empty() && node.flags.has(Flags::MYSELF)).then(|| client.addrs().local).flatten();
+    (reached.and_then(|address| Host::parse(address.ip().to_canonical().to_string().as_bytes())).unwrap_or(host), port)
 }
 
 /// Writes the node's IP address and host name, except the one that was already reported as its endpoint.
-fn write_network_metadata(reply: &mut ReplyBuf, node: &Node, host: &str, preferred: ClusterEndpointType) {
+fn write_network_metadata(reply: &mut ReplyBuf, node: &Node, host: &Host, preferred: ClusterEndpointType) {
     let names = [
         ("ip", host.as_bytes(), preferred != ClusterEndpointType::Ip),
         ("hostname", &node.hostname, preferred != ClusterEndpointType::Hostname && !node.hostname.is_empty()),
     ];
-    let others: Vec<_> = names.iter().filter(|(_, _, is_included)| *is_included).collect();
-    reply.map(others.len());
+    let others = names.iter().filter(|(_, _, is_included)| *is_included);
+    reply.map(others.clone().count());
     for (what, name, _) in others {
         reply.bulk(what.as_bytes());
         reply.bulk(name);
@@ -196,10 +213,12 @@ fn write_network_metadata(reply: &mut ReplyBuf, node: &Node, host: &str, preferr
 }
 
 pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
+    srv.clients[call.caller.client.index].cache_addrs();
     let facts = srv.cluster_facts();
     let core = core(srv)?;
     let client = &srv.clients[call.caller.client.index];
-    let (nodes, slots) = (core.nodes(), core.slots_by_owner());
+    let (nodes, slots) = (core.nodes(), core.owners().ranges_by_owner());
+    let replicas = Replicas::new(nodes);
     let transport = srv.transport_of(client);
     let masters = nodes.iter().filter(|(_, node)| !node.flags.has(Flags::REPLICA));
     // List a failed master that has been replaced in the shard of its successor, not as a shard of its own.
@@ -213,7 +232,7 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     for (master, _) in masters {
         call.reply.map(2);
         call.reply.bulk(b"slots");
-        let ranges = slots.get(&master).map(SlotSet::ranges).unwrap_or_default();
+        let ranges = slots.of(master);
         call.reply.array(2 * ranges.len());
         for (first, last) in ranges {
             call.reply.len_of(first.index());
@@ -221,16 +240,17 @@ pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
         }
         call.reply.bulk(b"nodes");
         let mut members = vec![(master, &nodes[master])];
-        members.extend(replicas_in_order(nodes, master));
+        members.extend(replicas.of(master));
         for (former, _) in replaced.iter().filter(|(_, successor)| *successor == Some(master)) {
             members.push((*former, &nodes[*former]));
-            members.extend(replicas_in_order(nodes, *former));
+            members.extend(replicas.of(*former));
         }
         call.reply.array(members.len());
         for (peer, node) in members {
             let offset = if peer == MYSELF { core.advertised_offset(&facts) } else { node.offset };
             let (host, port) = address_for(core, node, client, transport);
-            describe_member(call.reply, node, (&host, &preferred_endpoint(&srv.config, node, &host), port), offset);
+            let host = host.as_str();
+            describe_member(call.reply, node, (host, &preferred_endpoint(&srv.config, node, host), port), offset);
         }
     }
     Ok(())
@@ -242,28 +262,23 @@ fn describe_member(reply: &mut ReplyBuf, node: &Node, (host, endpoint, port): (&
         () if node.master.is_some() && offset == 0 => "loading",
         () => "online",
     };
-    let (port, role) = (port.to_string(), if node.is_master() { "master" } else { "replica" });
-    let offset = offset.to_string();
-    let hostname = (!node.hostname.is_empty()).then_some(("hostname", node.hostname.as_slice()));
-    let all = [
-        Some(("id", node.id.as_bytes().as_slice())),
-        Some(("port", port.as_bytes())),
-        Some(("ip", host.as_bytes())),
-        Some(("endpoint", endpoint.as_bytes())),
-        hostname,
-        Some(("role", role.as_bytes())),
-        Some(("replication-offset", offset.as_bytes())),
-        Some(("health", health.as_bytes())),
-    ];
-    let lines: Vec<(&str, &[u8])> = all.into_iter().flatten().collect();
-    reply.map(lines.len());
-    for (name, value) in lines {
+    let text = |reply: &mut ReplyBuf, name: &str, value: &[u8]| {
         reply.bulk(name.as_bytes());
-        match name {
-            "port" | "replication-offset" => reply.int(redstart_base::num::parse_i64(value).unwrap_or(0)),
-            _ => reply.bulk(value),
-        }
+        reply.bulk(value);
+    };
+    reply.map(7 + usize::from(!node.hostname.is_empty()));
+    text(reply, "id", node.id.as_bytes());
+    reply.bulk(b"port");
+    reply.int(port.into());
+    text(reply, "ip", host.as_bytes());
+    text(reply, "endpoint", endpoint.as_bytes());
+    if !node.hostname.is_empty() {
+        text(reply, "hostname", &node.hostname);
     }
+    text(reply, "role", if node.is_master() { b"master" } else { b"replica" });
+    reply.bulk(b"replication-offset");
+    reply.int(i64::try_from(offset).unwrap_or(0));
+    text(reply, "health", health.as_bytes());
 }
 
 pub(super) fn links(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {

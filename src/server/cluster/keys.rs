@@ -9,7 +9,7 @@ use redstart_coordination::cluster::{MYSELF, Slot, SlotSet};
 use redstart_os::sys::clock::{ns_since, ticks};
 use redstart_store::call::{ClientRef, CmdError, DbId, Effects};
 use redstart_store::command::spec::WRITE;
-use redstart_store::keyspace::{Db, Keyspace, Removal, discard};
+use redstart_store::keyspace::{Db, EntryRef, Keyspace, Removal, discard};
 
 use super::route::Redirect;
 use super::slot_records;
@@ -71,8 +71,9 @@ impl Server {
     }
 
     /// Returns up to `count` keys of a slot in one database.
-    pub fn some_keys_in_slot(&self, db: DbId, slot: Slot, count: usize) -> Vec<Box<[u8]>> {
-        if self.is_dropped(slot) { Vec::new() } else { self.ks.stored_keys_in_slot(db, slot, count) }
+    pub fn some_keys_in_slot(&self, db: DbId, slot: Slot, count: usize) -> impl ExactSizeIterator<Item = &[u8]> {
+        let count = if self.is_dropped(slot) { 0 } else { count };
+        self.ks.db(db).entries.entries_in_slot(slot.index(), count).into_iter().map(EntryRef::key)
     }
 
     /// Returns true if this node has keys, not counting those of lost slots that are still being deleted.

@@ -10,6 +10,7 @@
 //!
 //! Counterpart in C Redis: `slots_to_keys`, which links the entries of a slot at 16 bytes per key.
 
+use std::convert::identity;
 use std::ops::Range;
 use std::ptr;
 
@@ -145,6 +146,16 @@ impl KeysBySlot {
         }
     }
 
+    /// Returns the fingerprints of up to `count` keys of `slot`, sorted by value.
+    pub(crate) fn some_fingerprints(&self, slot: usize, count: usize) -> Vec<u32> {
+        let mut found = Vec::with_capacity(count.min(self.count(slot)));
+        if let Some(fingerprints) = self.slots.get(slot) {
+            fingerprints.gather(&mut found, count, bits_of);
+        }
+        found.sort_unstable();
+        found
+    }
+
     /// Returns the approximate heap usage in bytes.
     pub(crate) fn memory_usage(&self) -> usize {
         self.slots.capacity() * size_of::<FingerprintTrie>() + self.len * size_of::<Fingerprint>()
@@ -209,7 +220,7 @@ impl FingerprintTrie {
                 node.len -= usize::from(was_there);
                 if node.len <= LEAF_MAX / 2 {
                     let mut fingerprints = Vec::with_capacity(capacity_for(node.len));
-                    node.children.iter().for_each(|child| child.gather(&mut fingerprints));
+                    node.children.iter().for_each(|child| child.gather(&mut fingerprints, usize::MAX, identity));
                     *self = FingerprintTrie::Leaf(fingerprints);
                 }
                 was_there
@@ -217,10 +228,15 @@ impl FingerprintTrie {
         }
     }
 
-    fn gather(&self, to: &mut Vec<Fingerprint>) {
+    /// Appends converted fingerprints to `to` until it has `limit` elements.
+    fn gather<T>(&self, to: &mut Vec<T>, limit: usize, convert: impl Fn(Fingerprint) -> T + Copy) {
         match self {
-            FingerprintTrie::Leaf(fingerprints) => to.extend(fingerprints),
-            FingerprintTrie::Branch(node) => node.children.iter().for_each(|child| child.gather(to)),
+            _ if to.len() >= limit => {}
+            FingerprintTrie::Leaf(fingerprints) => {
+                let room = limit - to.len();
+                to.extend(fingerprints.iter().take(room).copied().map(convert));
+            }
+            FingerprintTrie::Branch(node) => node.children.iter().for_each(|child| child.gather(to, limit, convert)),
         }
     }
 
@@ -300,6 +316,7 @@ mod tests {
         let mut keys = KeysBySlot::default();
         (0..1000).for_each(|high| keys.insert(1, high << 32 | 5));
         assert_eq!((keys.count(1), fingerprints_of(&keys, 1)), (1000, vec![5]));
+        assert_eq!(keys.some_fingerprints(1, 3), [5; 3]);
         (0..999).for_each(|high| keys.remove(1, high << 32 | 5));
         assert_eq!((keys.count(1), fingerprints_of(&keys, 1)), (1, vec![5]));
     }

@@ -109,10 +109,39 @@ impl Entries {
 
     /// Returns up to `count` entries from a cluster hash slot.
     pub fn entries_in_slot(&self, slot: usize, count: usize) -> Vec<EntryRef<'_>> {
-        let mut found = Vec::new();
-        self.scan_slot(slot, 0, &mut (count as u64), |entry| found.push(entry));
-        found.truncate(count);
+        /// The number of lookups by which the prefetch of a bucket precedes its use.
+        const PREFETCH_DISTANCE: usize = 4;
+        let Some((slot_of, keys)) = self.by_slot.as_deref() else { return Vec::new() };
+        let fingerprints = keys.some_fingerprints(slot, count);
+        let mut found = Vec::with_capacity(fingerprints.len());
+        for equal in fingerprints.chunk_by(|a, b| a == b) {
+            if let Some(ahead) = fingerprints.get(found.len() + PREFETCH_DISTANCE) {
+                self.table.prefetch_bucket((*ahead).into());
+            }
+            // Each key has one fingerprint, so the rest of the bucket need not be hashed once this many are found.
+            let end = found.len() + equal.len();
+            self.visit_fingerprint((*slot_of, slot), equal[0], |entry| {
+                found.push(entry);
+                found.len() < end
+            });
+        }
         found
+    }
+
+    /// Calls `visit` for the entries of a slot that have this fingerprint, until it returns false.
+    #[inline]
+    fn visit_fingerprint<'a>(
+        &'a self,
+        (slot_of, slot): (SlotOf, usize),
+        fingerprint: u32,
+        mut visit: impl FnMut(EntryRef<'a>) -> bool,
+    ) {
+        self.table.for_each_candidate(fingerprint, FINGERPRINT_BITS, |handle| {
+            // SAFETY: the handle comes from this table, which is borrowed with `self`.
+            let entry: EntryRef<'a> = unsafe { entry_of(handle, &self.compression) };
+            let has_fingerprint = self.seed.hash(entry.key()) as u32 & ((1 << FINGERPRINT_BITS) - 1) == fingerprint;
+            !has_fingerprint || slot_of(entry.key()) != slot || visit(entry)
+        });
     }
 
     /// Visits the entries of a cluster hash slot from the position `from` on, and subtracts them from `budget`. Returns
@@ -132,14 +161,10 @@ impl Entries {
                 next = Some(position_of(fingerprint));
                 return false;
             }
-            self.table.for_each_candidate(fingerprint, FINGERPRINT_BITS, |handle| {
-                // SAFETY: the handle comes from this table, which is borrowed with `self`.
-                let entry: EntryRef<'a> = unsafe { entry_of(handle, &self.compression) };
-                let has_fingerprint = self.seed.hash(entry.key()) as u32 & ((1 << FINGERPRINT_BITS) - 1) == fingerprint;
-                if has_fingerprint && slot_of(entry.key()) == slot {
-                    *budget = budget.saturating_sub(1);
-                    visit(entry);
-                }
+            self.visit_fingerprint((*slot_of, slot), fingerprint, |entry| {
+                *budget = budget.saturating_sub(1);
+                visit(entry);
+                true
             });
             true
         });

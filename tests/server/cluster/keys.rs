@@ -336,3 +336,38 @@ fn keys_with_a_hash_tag_pattern_matches_a_full_scan() {
         assert_eq!(client.call(&["KEYS", pattern]).list().len(), count, "{pattern}");
     }
 }
+
+#[test]
+fn cluster_slots_shards_and_nodes_agree_on_fragmented_slots() {
+    let nodes = [Node::start(""), Node::start("")];
+    let ids = nodes.each_ref().map(Node::id);
+    let mut clients = nodes.each_ref().map(|node| node.server.client());
+    // The ranges alternate between the nodes, and begin on both sides of the words and blocks of a slot bitmap.
+    let starts = [0, 1, 2, 63, 64, 65, 511, 512, 513, 1024, 9000, 16_383, 16_384];
+    let ranges: Vec<(i64, i64, usize)> = (0..12).map(|n| (starts[n], starts[n + 1] - 1, n % 2)).collect();
+    for (first, last, owner) in &ranges {
+        let reply = clients[*owner].call(&["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]);
+        assert_eq!(reply, status("OK"));
+    }
+    nodes[0].meet(&nodes[1]);
+    let endpoint = |owner: usize| {
+        let port = Reply::Int(nodes[owner].server.port.into());
+        Reply::Array(vec![bulk("127.0.0.1"), port, bulk(&ids[owner]), Reply::Array(Vec::new())])
+    };
+    let row = |&(first, last, owner): &(i64, i64, usize)| {
+        Reply::Array(vec![Reply::Int(first), Reply::Int(last), endpoint(owner)])
+    };
+    for client in &mut clients {
+        assert_eq!(client.call(&["CLUSTER", "SLOTS"]).list(), ranges.iter().map(row).collect::<Vec<_>>());
+        let (text, shards) = (client.call(&["CLUSTER", "NODES"]).text(), client.call(&["CLUSTER", "SHARDS"]));
+        for (owner, id) in ids.iter().enumerate() {
+            let own = ranges.iter().filter(|range| range.2 == owner);
+            let word = |(a, b, _): &(i64, i64, usize)| if a == b { a.to_string() } else { format!("{a}-{b}") };
+            let line = text.lines().find(|line| line.starts_with(id)).unwrap();
+            assert!(line.split(' ').skip(8).eq(own.clone().map(word)), "{line}");
+            let shard = shards.list().iter().find(|shard| shard.list()[3].list()[0].list()[1] == bulk(id)).unwrap();
+            let ends: Vec<Reply> = own.flat_map(|(first, last, _)| [*first, *last]).map(Reply::Int).collect();
+            assert_eq!(shard.list()[1].list(), ends);
+        }
+    }
+}

@@ -54,16 +54,18 @@ impl Table {
         nodes.flat_map(|node| lanes(node.used_lanes()).map(move |lane| node.handle(lane)))
     }
 
-    /// Calls `f` for every entry in the buckets that can hold a hash whose low `bits` bits equal `low`. That is a
-    /// single bucket, unless the table has more than `2^bits` buckets.
-    pub(crate) fn for_each_candidate(&self, low: u32, bits: u32, mut f: impl FnMut(Handle)) {
+    /// Calls `f` for every entry in the buckets that can hold a hash whose low `bits` bits equal `low`, until `f`
+    /// returns false. That is a single bucket, unless the table has more than `2^bits` buckets.
+    pub(crate) fn for_each_candidate(&self, low: u32, bits: u32, mut f: impl FnMut(Handle) -> bool) {
         if self.buckets == 0 {
             return;
         }
         for index in (self.index(u64::from(low))..self.buckets as usize).step_by(1 << bits) {
             for node in self.bucket(index).chain() {
                 node.prefetch_entries();
-                node.for_each(&mut f);
+                if !lanes(node.used_lanes()).all(|lane| f(node.handle(lane))) {
+                    return;
+                }
             }
         }
     }
