@@ -125,7 +125,7 @@ impl Clients {
 
     /// Iterates over the clients that are neither closing nor fake.
     pub fn open(&self) -> impl Iterator<Item = (ClientIndex, &Client)> {
-        self.iter().filter(|(_, client)| !client.flags.contains(Flags::CLOSE_ASAP) && client.id != ClientId(0))
+        self.iter().filter(|(_, client)| client.is_open())
     }
 
     pub fn open_count(&self) -> usize {
@@ -255,6 +255,13 @@ impl Clients {
     /// Returns true if there is queued work, so the event loop must not sleep.
     pub fn busy(&self) -> bool {
         !self.to_read.is_empty() || !self.to_write.is_empty() || !self.to_close.is_empty()
+    }
+}
+
+impl Client {
+    /// Returns true if the client is neither closing nor fake.
+    pub fn is_open(&self) -> bool {
+        !self.flags.contains(Flags::CLOSE_ASAP) && self.id != ClientId(0)
     }
 }
 

@@ -6,6 +6,8 @@
 //! `parseClientFiltersOrReply`.
 
 use std::mem::discriminant;
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
 
 use redstart_base::num;
 use redstart_store::acl::UserId;
@@ -18,10 +20,10 @@ use crate::client::{Client, Flags as ClientFlags};
 enum Condition<'a> {
     Ids(Vec<u64>),
     Kind(ClientType),
-    /// The address and its parsed port. Comparing the port first avoids formatting most clients' addresses.
-    Addr(&'a [u8], Option<u64>),
-    Laddr(&'a [u8]),
-    Ip(&'a [u8]),
+    /// The address as text and in parsed form, which avoids formatting the address of each TCP client.
+    Addr(&'a [u8], Option<SocketAddr>),
+    Laddr(&'a [u8], Option<SocketAddr>),
+    Ip(Option<IpAddr>),
     User(UserId),
     /// Minimum age in seconds.
     MinAge(u64),
@@ -62,7 +64,7 @@ pub(super) fn word(args: Args<'_>, i: usize) -> Option<(&'static str, bool)> {
 
 impl<'a> Filter<'a> {
     pub fn by_address(addr: &'a [u8]) -> Filter<'a> {
-        Filter { conditions: vec![(Condition::addr(addr), true)], skip_caller: false }
+        Filter { conditions: vec![(Condition::Addr(addr, parse_address(addr)), true)], skip_caller: false }
     }
 
     /// Parses the filters from argument `from` to the end of `args`.
@@ -102,25 +104,27 @@ impl<'a> Filter<'a> {
     /// Returns the client table indexes of the matching clients in ascending order. `caller_index` is the index of the
     /// calling client.
     pub fn matching_indexes(&self, srv: &mut Server, caller_index: ClientIndex) -> Vec<ClientIndex> {
-        if self.conditions.iter().any(|(test, _)| matches!(test, Condition::Addr(..) | Condition::Laddr(_))) {
-            srv.clients.iter_mut().for_each(Client::cache_addrs);
-        }
-        let srv = &*srv;
+        let needs_addrs =
+            |test: &Condition<'_>| matches!(test, Condition::Addr(..) | Condition::Laddr(..) | Condition::Ip(_));
+        let needs_addrs = self.conditions.iter().any(|(test, _)| needs_addrs(test));
         let mut indexes: Vec<ClientIndex> = match &self.conditions[..] {
-            [(Condition::Ids(ids), true), ..] => ids.iter().filter_map(|id| srv.clients.by_id(ClientId(*id))).collect(),
-            [(Condition::Kind(kind), true), ..] => srv
-                .clients
-                .open()
-                .filter(|(_, client)| ClientType::of(client) == *kind)
-                .map(|(client_index, _)| client_index)
-                .collect(),
-            _ => srv.clients.open().map(|(client_index, _)| client_index).collect(),
+            [(Condition::Ids(ids), true), ..] => {
+                let mut indexes: Vec<_> = ids.iter().filter_map(|id| srv.clients.by_id(ClientId(*id))).collect();
+                indexes.sort_unstable();
+                indexes.dedup();
+                indexes
+            }
+            _ => srv.clients.iter().map(|(client_index, _)| client_index).collect(),
         };
-        indexes.sort_unstable();
-        indexes.dedup();
-        let meets = |client| self.conditions.iter().all(|(test, wanted)| test.matches(srv, client) == *wanted);
+        // Read each client in one pass only, because thousands of clients do not fit into the CPU cache.
         indexes.retain(|client_index| {
-            !(self.skip_caller && *client_index == caller_index) && meets(&srv.clients[*client_index])
+            if needs_addrs {
+                srv.clients[*client_index].cache_addrs();
+            }
+            let client = &srv.clients[*client_index];
+            self.conditions.iter().all(|(test, wanted)| test.matches(srv, client) == *wanted)
+                && client.is_open()
+                && !(self.skip_caller && *client_index == caller_index)
         });
         indexes
     }
@@ -133,9 +137,9 @@ impl<'a> Condition<'a> {
         let test = match word {
             "ID" => return Condition::ids(args, at),
             "TYPE" => Condition::Kind(ClientType::parse(args, at)?),
-            "ADDR" => Condition::addr(value),
-            "LADDR" => Condition::Laddr(value),
-            "IP" => Condition::Ip(value),
+            "ADDR" => Condition::Addr(value, parse_address(value)),
+            "LADDR" => Condition::Laddr(value, parse_address(value)),
+            "IP" => Condition::Ip(parse_address(value)),
             "USER" => {
                 let no_such = || CmdError::text([b"ERR No such user '", value, b"'"].concat());
                 Condition::User(srv.acl.users.find(value).ok_or_else(no_such)?)
@@ -161,10 +165,6 @@ impl<'a> Condition<'a> {
         Ok((test, at + 1))
     }
 
-    fn addr(text: &'a [u8]) -> Condition<'a> {
-        Condition::Addr(text, text.rsplit(|byte| *byte == b':').next().and_then(num::parse_u64))
-    }
-
     /// Parses one or more ids, stopping at the first argument that is not a number.
     fn ids(args: Args<'a>, at: usize) -> Result<(Condition<'a>, usize), CmdError> {
         let end = (at + 1..args.len()).find(|i| num::parse_i64(args.get(*i)).is_none()).unwrap_or(args.len());
@@ -179,12 +179,15 @@ impl<'a> Condition<'a> {
         match self {
             Condition::Ids(ids) => ids.contains(&client.id.0),
             Condition::Kind(kind) => ClientType::of(client) == *kind,
-            Condition::Addr(addr, port) => {
-                client.addrs().peer.is_none_or(|peer| Some(peer.port().into()) == *port)
-                    && list::peer(srv, client).as_bytes() == *addr
-            }
-            Condition::Laddr(addr) => list::local(srv, client).as_bytes() == *addr,
-            Condition::Ip(ip) => client.stream.peer().is_some_and(|peer| peer.ip().to_string().as_bytes() == *ip),
+            Condition::Addr(text, address) => match client.addrs().peer {
+                None => list::peer(srv, client).as_bytes() == *text,
+                peer => peer == *address,
+            },
+            Condition::Laddr(text, address) => match client.addrs().local {
+                None => list::local(srv, client).as_bytes() == *text,
+                local => local == *address,
+            },
+            Condition::Ip(ip) => client.addrs().peer.is_some_and(|peer| Some(peer.ip()) == *ip),
             Condition::User(user) => client.user == Some(*user),
             Condition::MinAge(seconds) => list::seconds_since(&srv.clock, client.created_ms) >= *seconds,
             Condition::MinIdle(seconds) => list::seconds_since(&srv.clock, client.last_seen_ms) >= *seconds,
@@ -201,6 +204,11 @@ impl<'a> Condition<'a> {
             Condition::Db(db) => client.db.0 == *db,
         }
     }
+}
+
+/// Parses an address that is spelled exactly as CLIENT LIST shows it. Another spelling matches no client, as in Redis.
+fn parse_address<T: FromStr + ToString>(text: &[u8]) -> Option<T> {
+    str::from_utf8(text).ok()?.parse().ok().filter(|address: &T| address.to_string().as_bytes() == text)
 }
 
 fn positive(arg: &[u8], error: &'static str) -> Result<u64, CmdError> {
