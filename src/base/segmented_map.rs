@@ -44,6 +44,10 @@ impl<K: Hash + Eq, V> SegmentedMap<K, V> {
         self.segments.iter().flatten().map(|(_, value)| value)
     }
 
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
+        self.segments.iter_mut().flatten().map(|(key, value)| (&*key, value))
+    }
+
     pub fn get<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,

@@ -89,10 +89,8 @@ impl Server {
         prefixes: &[&[u8]],
     ) {
         let client = &mut self.clients[client_index];
-        if !client.flags.contains(Flags::TRACKING) {
-            self.tracking.clients += 1;
-        }
         let client_ref = client.reference(client_index);
+        self.tracking.clients.insert(client_ref);
         client.flags.remove(OPTIONS);
         client.flags.insert(options | Flags::TRACKING);
         let caching = client.tracking.get_or_insert_default();
@@ -118,7 +116,7 @@ impl Server {
             }
         }
         if client.flags.contains(Flags::TRACKING) {
-            self.tracking.clients -= 1;
+            self.tracking.clients.remove(&client_ref);
             client.flags.remove(OPTIONS | Flags::TRACKING | Flags::TRACKING_CACHING);
             self.refresh_effect_mask();
         }
@@ -239,16 +237,12 @@ impl Server {
 
     /// Invalidates all keys for all tracking clients, for example after a flush.
     pub fn invalidate_everything(&mut self) {
-        if self.tracking.clients > 0 {
-            let all = self.clients.iter().filter(|(_, c)| c.flags.contains(Flags::TRACKING));
-            let all: Vec<(ClientRef, Proto)> =
-                all.map(|(client_index, c)| (c.reference(client_index), c.proto())).collect();
-            for (client_ref, proto) in all {
-                // Encode the null that means "all keys" in the tracking client's protocol, even if it is redirected.
-                let mut payload = ReplyBuf::new(proto);
-                payload.null();
-                self.send_invalidation(client_ref, payload.bytes());
-            }
+        // Encode the null that means "all keys" in the tracking client's protocol, even if it is redirected.
+        let [resp2, resp3]: [&[u8]; 2] = [b"$-1\r\n", b"_\r\n"];
+        for client_ref in self.tracking.clients.iter().copied().collect::<Vec<_>>() {
+            let Some(client) = self.clients.find(client_ref) else { continue };
+            let payload = if client.proto() == Proto::Resp2 { resp2 } else { resp3 };
+            self.send_invalidation(client_ref, payload);
         }
         if !self.tracking.keys.is_empty() {
             let objects = self.tracking.keys.len();
@@ -343,7 +337,7 @@ impl Server {
     pub fn refresh_tracking_flag(&mut self) {
         let limit = self.config.tracking_table_max_keys;
         let too_large = limit > 0 && self.tracking.keys.len() as u64 > limit;
-        self.exec.set_flag(SlowPathFlags::TRACKING, too_large && self.tracking.clients > 0);
+        self.exec.set_flag(SlowPathFlags::TRACKING, too_large && !self.tracking.clients.is_empty());
         if !too_large {
             self.tracking.too_large = 0;
         }

@@ -126,15 +126,8 @@ impl Server {
     pub fn empty_databases(&mut self, which: Range<usize>, lazy: bool, fx: &mut Effects) -> u64 {
         let mut gone: Vec<(DbId, Box<[u8]>)> = Vec::new();
         for db in which.clone().map(|i| DbId(i as u32)) {
-            let entries = &self.ks.db(db).entries;
-            let watched = self.watch.keys_in(db);
-            let there = watched.filter(|key| entries.get(entries.hash(key), key).is_some());
-            gone.extend(there.map(|key| (db, key.into())));
-        }
-        let dbs: Vec<DbId> = which.clone().map(|i| DbId(i as u32)).collect();
-        let awaited = self.blocking.blocked_keys_in(&dbs);
-        for (db, key) in awaited.into_iter().filter(|(db, key)| self.ks.key_exists(*db, key)) {
-            fx.touch(db, &key);
+            gone.extend(self.existing_watched_keys(db).into_iter().map(|key| (db, key)));
+            self.blocking.keys_in(db).filter(|key| self.ks.key_exists(db, key)).for_each(|key| fx.touch(db, key));
         }
         let removed = self.ks.flush(which, lazy, fx);
         // Signal the watching clients only after the flush. Removing a key that was already expired at WATCH time does

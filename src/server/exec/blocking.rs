@@ -2,7 +2,7 @@
 //!
 //! A command that finds no data is parked until one of its keys is modified and holds the right type, or until its
 //! timeout. Clients are served in FIFO order by running the command again with the ready key, so this module needs no
-//! knowledge of individual commands.
+//! knowledge of individual commands. A reader of a stream is skipped until its `StreamWait` is met.
 //!
 //! Invariants: a blocked client appears exactly once in the queue of each of its keys. Queues are never empty. Keys
 //! become ready only at the end of an execution unit, so intermediate states of a transaction are not visible.
@@ -11,13 +11,12 @@
 
 mod queue;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use queue::Queue;
+use queue::{Queue, is_woken_by};
 use redstart_base::millis::Millis;
 use redstart_base::resp::{Argv, ReplyBuf};
 use redstart_base::segmented_map::SegmentedMap;
-use redstart_os::sys::clock::Clock;
 use redstart_store::acl::log::Context;
 use redstart_store::call::client_queue::Ticket;
 use redstart_store::call::{Args, BlockOn, Caller, ClientIndex, ClientRef, CmdError, DbId, Effects, WaitFor};
@@ -101,7 +100,10 @@ pub type Key = (DbId, Box<[u8]>);
 
 #[derive(Default)]
 pub struct Blocking {
-    waiting: SegmentedMap<Key, Queue>,
+    /// A database keeps its empty table, so that each blocking command need not create one.
+    waiting: BTreeMap<DbId, SegmentedMap<Box<[u8]>, Queue>>,
+    /// The number of keys in all tables of `waiting`.
+    key_count: usize,
     next_ticket: Ticket,
     /// Timeouts and retry times of blocked clients, earliest first.
     deadlines: BTreeSet<(Millis, ClientRef)>,
@@ -114,17 +116,17 @@ pub struct Blocking {
 
 impl Blocking {
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.key_count == 0
     }
 
     /// Returns the number of keys that have blocked clients.
     pub fn key_count(&self) -> usize {
-        self.waiting.len()
+        self.key_count
     }
 
     /// Returns all clients that are blocked on a key.
     pub fn clients(&self) -> BTreeSet<ClientRef> {
-        self.waiting.values().flat_map(Queue::clients).collect()
+        self.waiting.values().flat_map(SegmentedMap::values).flat_map(Queue::clients).collect()
     }
 
     /// Returns the number of blocked clients that have a timeout or a retry time.
@@ -132,13 +134,24 @@ impl Blocking {
         self.deadlines.len()
     }
 
+    fn queue_mut(&mut self, db: DbId, key: &[u8]) -> Option<&mut Queue> {
+        self.waiting.get_mut(&db)?.get_mut(key)
+    }
+
     pub fn signal_key_ready(&mut self, db: DbId, key: &[u8]) {
-        if self.waiting.is_empty() {
-            return;
+        if !self.is_empty()
+            && self.queue_mut(db, key).is_some_and(|queue| !std::mem::replace(&mut queue.is_ready, true))
+        {
+            self.ready.push_back((db, key.into()));
         }
-        let key = (db, Box::from(key));
-        if self.waiting.get_mut(&key).is_some_and(|queue| !std::mem::replace(&mut queue.is_ready, true)) {
-            self.ready.push_back(key);
+    }
+
+    /// Signals the keys whose clients the new contents of `db` may unblock.
+    pub fn signal_database_replaced(&mut self, ks: &Keyspace, db: DbId) {
+        for (key, queue) in self.waiting.get_mut(&db).into_iter().flat_map(SegmentedMap::iter_mut) {
+            if (queue.has_waiter_for(None) || ks.key_exists(db, key)) && !std::mem::replace(&mut queue.is_ready, true) {
+                self.ready.push_back((db, key.clone()));
+            }
         }
     }
 
@@ -146,16 +159,16 @@ impl Blocking {
     fn next_ready(&mut self) -> Option<Key> {
         loop {
             let key = self.ready.pop_front()?;
-            if let Some(queue) = self.waiting.get_mut(&key) {
+            if let Some(queue) = self.queue_mut(key.0, &key.1) {
                 queue.is_ready = false;
                 return Some(key);
             }
         }
     }
 
-    /// Returns the keys in `dbs` that have blocked clients.
-    pub fn blocked_keys_in(&self, dbs: &[DbId]) -> Vec<Key> {
-        self.waiting.keys().filter(|(db, _)| dbs.contains(db)).cloned().collect()
+    /// Iterates over the keys in `db` that have blocked clients.
+    pub fn keys_in(&self, db: DbId) -> impl Iterator<Item = &[u8]> {
+        self.waiting.get(&db).into_iter().flat_map(SegmentedMap::keys).map(|key| &**key)
     }
 
     pub fn next_deadline(&self) -> Option<Millis> {
@@ -177,11 +190,13 @@ impl Blocking {
 
     fn forget(&mut self, client_ref: ClientRef, blocked: &Blocked) {
         for key in &blocked.keys {
-            let key = (blocked.db, key.clone());
-            if let Some(queue) = self.waiting.get_mut(&key) {
+            if let Some(queues) = self.waiting.get_mut(&blocked.db)
+                && let Some(queue) = queues.get_mut(key)
+            {
                 queue.leave(blocked.ticket, blocked.wait_for);
                 if queue.is_empty() {
-                    self.waiting.remove(&key);
+                    queues.remove(key);
+                    self.key_count -= 1;
                 }
             }
         }
@@ -222,10 +237,10 @@ pub const ROLE_CHANGED: &[u8] =
     b"UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)";
 
 /// Returns the key's type as TYPE reports it, or `None` if the key is missing or expired.
-fn type_at(ks: &Keyspace, clock: &Clock, (db, key): &Key) -> Option<&'static str> {
-    let entries = &ks.db(*db).entries;
+fn type_at(ks: &Keyspace, now: Millis, db: DbId, key: &[u8]) -> Option<&'static str> {
+    let entries = &ks.db(db).entries;
     let entry = entries.get(entries.hash(key), key)?;
-    (!entry.is_expired(clock.now())).then(|| entry.type_name())
+    (!entry.is_expired(now)).then(|| entry.type_name())
 }
 
 impl Server {
@@ -234,8 +249,11 @@ impl Server {
         let mut keys: Vec<Box<[u8]>> = Vec::new();
         let ticket = self.blocking.next_ticket;
         self.blocking.next_ticket += 1;
+        let mut stream_waits = on.stream_waits.into_iter();
         for key in on.keys {
-            if self.blocking.waiting.get_or_default((caller.db, key.clone())).join(ticket, client_ref, on.wait_for) {
+            let queue = self.blocking.waiting.entry(caller.db).or_default().get_or_default(key.clone());
+            self.blocking.key_count += usize::from(queue.is_empty());
+            if queue.join(ticket, client_ref, on.wait_for, stream_waits.next()) {
                 keys.push(key);
             }
         }
@@ -291,11 +309,9 @@ impl Server {
         while let Some(key) = self.blocking.next_ready() {
             self.expire_ready_key_if_needed(&key);
             let mut from = 0;
-            // Stop once the key is gone, to avoid visiting thousands of blocked clients after the last element is
-            // popped.
-            while let Some(queue) = self.blocking.waiting.get(&key)
-                && (queue.unblocks_on_nokey() || type_at(&self.ks, &self.clock, &key).is_some())
-                && let Some((ticket, client_ref)) = queue.first_from(from)
+            while let Some(queue) = self.blocking.queue_mut(key.0, &key.1)
+                && let Some((ticket, client_ref)) =
+                    queue.next_to_serve(&mut self.ks, (key.0, &key.1), self.clock.now(), from)
             {
                 from = ticket + 1;
                 self.serve_blocked_client(client_ref, &key);
@@ -320,14 +336,13 @@ impl Server {
 
     /// Serves a client blocked on `key` if the key has the expected type or the client is blocked on a consumer group.
     fn serve_blocked_client(&mut self, client_ref: ClientRef, key: &Key) {
-        let key_type = type_at(&self.ks, &self.clock, key);
+        let key_type = type_at(&self.ks, self.clock.now(), key.0, &key.1);
         let Some(wait_for) =
             self.clients.find(client_ref).and_then(|client| client.blocked.as_ref()).map(|b| b.wait_for)
         else {
             return;
         };
-        // Rerun XREADGROUP whatever the key's type, so that it fails with an error if its stream is gone.
-        if key_type == Some(wait_for.type_name()) || wait_for == WaitFor::Group {
+        if is_woken_by(wait_for, key_type) {
             match self.woken_client_redirect(client_ref.index) {
                 Some(redirect) => _ = self.reject_blocked(client_ref, &redirect),
                 None => self.rerun_blocked(client_ref, &key.1),

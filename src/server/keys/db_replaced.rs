@@ -10,17 +10,11 @@ impl Server {
     /// Signals watching and blocked clients that the whole dataset was replaced. Watched keys that exist count as
     /// modified, and every key with blocked clients may be ready.
     pub fn signal_dataset_replaced(&mut self) {
-        let dbs: Vec<DbId> = (0..self.ks.dbs().len()).map(|i| DbId(i as u32)).collect();
-        for db in &dbs {
-            let keys: Vec<Box<[u8]>> = self.watch.keys_in(*db).map(Box::from).collect();
-            for key in keys {
-                if self.ks.key_exists(*db, &key) {
-                    self.touch_watchers(*db, &key);
-                }
+        for db in (0..self.ks.dbs().len()).map(|i| DbId(i as u32)) {
+            for key in self.existing_watched_keys(db) {
+                self.touch_watchers(db, &key);
             }
-        }
-        for (db, key) in self.blocking.blocked_keys_in(&dbs) {
-            self.blocking.signal_key_ready(db, &key);
+            self.blocking.signal_database_replaced(&self.ks, db);
         }
         self.serve_blocked();
     }
@@ -31,8 +25,7 @@ impl Server {
         self.invalidate_everything();
         self.watched_keys_replaced(first, second);
         self.watched_keys_replaced(second, first);
-        for (db, key) in self.blocking.blocked_keys_in(&[first, second]) {
-            self.blocking.signal_key_ready(db, &key);
-        }
+        self.blocking.signal_database_replaced(&self.ks, first);
+        self.blocking.signal_database_replaced(&self.ks, second);
     }
 }

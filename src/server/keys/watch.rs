@@ -2,7 +2,8 @@
 //!
 //! Holds a table from keys to clients and a list of keys per client.
 //!
-//! Invariants: a client is in the table for exactly the keys in its own list.
+//! Invariants: a client is in the table for exactly the keys in its own list. A client whose EXEC is certain to fail
+//! watches no keys, so that further changes do not visit it.
 //!
 //! Counterpart in C Redis: the WATCH half of `multi.c`.
 
@@ -46,7 +47,7 @@ impl Watch {
     }
 
     /// Iterates over the watched keys of one database.
-    pub fn keys_in(&self, db: DbId) -> impl Iterator<Item = &[u8]> {
+    fn keys_in(&self, db: DbId) -> impl Iterator<Item = &[u8]> {
         self.keys.get(&db).into_iter().flat_map(SegmentedMap::keys).map(|key| &**key)
     }
 
@@ -112,14 +113,26 @@ impl Server {
         own.iter().any(|(db, key)| self.ks.is_key_expired(*db, key, self.clock.now()) && !was_expired(*db, key))
     }
 
+    /// Returns the watched keys that exist in `db`.
+    pub fn existing_watched_keys(&self, db: DbId) -> Vec<Box<[u8]>> {
+        self.watch.keys_in(db).filter(|key| self.ks.key_exists(db, key)).map(Box::from).collect()
+    }
+
     /// Marks the clients that watch a modified key, so that their EXEC fails.
     pub fn touch_watchers(&mut self, db: DbId, key: &[u8]) {
         let Some(watchers) = self.watch.watchers(db, key) else { return };
         // Deleting a key that was already expired at WATCH time does not count as a change.
         let is_there = self.ks.key_exists(db, key);
-        for (client_ref, _) in watchers.iter().filter(|(_, was_expired)| is_there || !**was_expired) {
-            if let Some(client) = self.clients.find(*client_ref) {
+        let affected = watchers.iter().filter(|(_, was_expired)| is_there || !**was_expired);
+        let affected = affected.map(|(client_ref, _)| *client_ref).collect();
+        self.mark_dirty(affected);
+    }
+
+    fn mark_dirty(&mut self, watchers: Vec<ClientRef>) {
+        for client_ref in watchers {
+            if let Some(client) = self.clients.find_any(client_ref) {
                 client.flags.insert(Flags::DIRTY_CAS);
+                self.unwatch(client_ref.index);
             }
         }
     }
@@ -128,21 +141,21 @@ impl Server {
     /// key counts as changed, with one exception: it was absent (or expired at WATCH time) and is still absent or
     /// expired.
     pub fn watched_keys_replaced(&mut self, db: DbId, before: DbId) {
-        let keys: Vec<Box<[u8]>> = self.watch.keys_in(db).map(Box::from).collect();
-        for key in keys {
-            let (was_there, is_there) = (self.ks.key_exists(before, &key), self.ks.key_exists(db, &key));
-            let is_expired = self.ks.is_key_expired(db, &key, self.clock.now());
+        let mut affected = Vec::new();
+        for (key, watchers) in self.watch.keys.get_mut(&db).into_iter().flat_map(SegmentedMap::iter_mut) {
+            let (was_there, is_there) = (self.ks.key_exists(before, key), self.ks.key_exists(db, key));
             if !was_there && !is_there {
                 continue;
             }
-            let watchers = self.watch.keys.get_mut(&db).and_then(|keys| keys.get_mut(&key));
-            for (client_ref, expired) in watchers.into_iter().flatten() {
+            let is_expired = self.ks.is_key_expired(db, key, self.clock.now());
+            for (client_ref, expired) in watchers {
                 if (*expired || !was_there) && (is_expired || !is_there) {
                     *expired = is_expired;
-                } else if let Some(client) = self.clients.find(*client_ref) {
-                    client.flags.insert(Flags::DIRTY_CAS);
+                } else {
+                    affected.push(*client_ref);
                 }
             }
         }
+        self.mark_dirty(affected);
     }
 }

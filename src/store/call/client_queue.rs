@@ -13,26 +13,28 @@ use super::{ClientId, ClientIndex, ClientRef};
 pub type Ticket = u64;
 
 /// Holds the fields of a `ClientRef` separately, so that the flag needs no additional space.
-struct Entry {
+struct Entry<T> {
     ticket: Ticket,
     id: ClientId,
     index: ClientIndex,
     is_tombstone: bool,
+    data: T,
 }
 
-impl Entry {
+impl<T> Entry<T> {
     fn client(&self) -> Option<ClientRef> {
         (!self.is_tombstone).then_some(ClientRef { index: self.index, id: self.id })
     }
 }
 
+/// Holds a `T` with each client.
 #[derive(Default)]
-pub struct ClientQueue {
-    entries: VecDeque<Entry>,
+pub struct ClientQueue<T = ()> {
+    entries: VecDeque<Entry<T>>,
     len: usize,
 }
 
-impl ClientQueue {
+impl<T: Default> ClientQueue<T> {
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -46,14 +48,14 @@ impl ClientQueue {
     }
 
     /// Appends a client. Returns false if the last entry already has this ticket.
-    pub fn push(&mut self, ticket: Ticket, client: ClientRef) -> bool {
+    pub fn push(&mut self, ticket: Ticket, client: ClientRef, data: T) -> bool {
         match self.entries.back() {
             Some(last) if last.ticket == ticket => return false,
             Some(_) => {}
             // Most queues never get a second client.
             None => self.entries.reserve_exact(1),
         }
-        self.entries.push_back(Entry { ticket, id: client.id, index: client.index, is_tombstone: false });
+        self.entries.push_back(Entry { ticket, id: client.id, index: client.index, is_tombstone: false, data });
         self.len += 1;
         true
     }
@@ -64,6 +66,7 @@ impl ClientQueue {
         if std::mem::replace(&mut self.entries[at].is_tombstone, true) {
             return false;
         }
+        self.entries[at].data = T::default();
         self.len -= 1;
         while self.entries.front().is_some_and(|entry| entry.is_tombstone) {
             self.entries.pop_front();
@@ -74,10 +77,10 @@ impl ClientQueue {
         true
     }
 
-    /// Returns the first client whose ticket is at least `ticket`.
-    pub fn first_from(&self, ticket: Ticket) -> Option<(Ticket, ClientRef)> {
+    /// Iterates over the clients whose ticket is at least `ticket`, each with its data.
+    pub fn iter_from(&mut self, ticket: Ticket) -> impl Iterator<Item = ((Ticket, ClientRef), &mut T)> {
         let from = self.entries.partition_point(|entry| entry.ticket < ticket);
-        self.entries.range(from..).find_map(|entry| Some((entry.ticket, entry.client()?)))
+        self.entries.range_mut(from..).filter_map(|entry| Some(((entry.ticket, entry.client()?), &mut entry.data)))
     }
 }
 
@@ -94,12 +97,13 @@ mod tests {
         let (mut queue, mut model, mut rng) = (ClientQueue::default(), BTreeMap::new(), Rng::new(1));
         for ticket in 0..2_000 {
             let client = ClientRef { index: ClientIndex(rng.below(100) as u32), id: ClientId(ticket) };
-            assert!(queue.push(ticket, client) && !queue.push(ticket, client));
+            assert!(queue.push(ticket, client, ()) && !queue.push(ticket, client, ()));
             model.insert(ticket, client);
             for _ in 0..4 {
                 let other = ticket.saturating_sub(rng.below(50));
                 assert_eq!(queue.remove(other), model.remove(&other).is_some());
-                assert_eq!(queue.first_from(other), model.range(other..).next().map(|(own, client)| (*own, *client)));
+                let first = queue.iter_from(other).next().map(|(first, ())| first);
+                assert_eq!(first, model.range(other..).next().map(|(own, client)| (*own, *client)));
             }
             assert!(queue.iter().eq(model.values().copied()));
             assert!(queue.len() == model.len() && queue.entries.len() <= 2 * model.len());

@@ -12,7 +12,7 @@ use redstart_base::millis::Millis;
 use redstart_base::num;
 use redstart_base::resp::{Argv, encode};
 
-use crate::call::{DbId, RemovalMark};
+use crate::call::{DbId, RemovalMark, StreamWait};
 
 /// The kinds of command effects that must be recorded, because the AOF, a replica or another client needs them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -168,6 +168,8 @@ pub struct Touched {
 pub struct BlockOn {
     pub wait_for: WaitFor,
     pub keys: Vec<Box<[u8]>>,
+    /// For each of `keys`, what the stream must have before the command runs again. If empty, any change suffices.
+    pub stream_waits: Vec<StreamWait>,
     /// The timeout, or `None` to block forever.
     pub deadline: Option<Millis>,
     /// When to run the blocked command again even if no key was modified.
@@ -181,7 +183,15 @@ pub struct BlockOn {
 impl BlockOn {
     pub fn new<'k>(wait_for: WaitFor, keys: impl Iterator<Item = &'k [u8]>, deadline: Option<Millis>) -> BlockOn {
         let keys = keys.map(Box::from).collect();
-        BlockOn { wait_for, keys, deadline, retry_at: None, null_if_cannot_block: false, rerun: None }
+        BlockOn {
+            wait_for,
+            keys,
+            stream_waits: Vec::new(),
+            deadline,
+            retry_at: None,
+            null_if_cannot_block: false,
+            rerun: None,
+        }
     }
 
     pub(crate) fn or_null(self) -> BlockOn {

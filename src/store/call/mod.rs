@@ -12,9 +12,11 @@ pub mod effects;
 pub(crate) mod error;
 pub mod options;
 mod removal_mark;
+mod stream_wait;
 
 pub use args::Args;
 pub use call::{Call, Caller, ClientId, ClientIndex, ClientRef, CmdResult, DbId, Origin};
 pub use effects::{BlockOn, Class, EffectMask, Effects, Event, Garbage, KeyspaceEvent, Touched, WaitFor};
 pub use error::CmdError;
 pub use removal_mark::RemovalMark;
+pub use stream_wait::StreamWait;

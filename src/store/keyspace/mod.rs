@@ -27,6 +27,7 @@ mod key_sample;
 mod links;
 mod overwrite;
 mod queries;
+mod stream_waiters;
 pub(crate) mod value_guard;
 
 pub use access::AccessClock;

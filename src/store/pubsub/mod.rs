@@ -125,7 +125,7 @@ impl PubSub {
                 &mut self.patterns.entry(key).or_insert_with(|| (name.into(), ClientQueue::default())).1
             }
         };
-        subscribers.push(ticket, client)
+        subscribers.push(ticket, client, ())
     }
 
     /// Removes a subscription. Returns false if the client was not subscribed.

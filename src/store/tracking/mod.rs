@@ -8,16 +8,20 @@
 mod keys;
 mod prefixes;
 
+use std::collections::BTreeSet;
+
 pub use keys::{Keys, TrackerId};
 pub(crate) use prefixes::Prefixes;
 pub use prefixes::{Broadcast, Change};
+
+use crate::call::ClientRef;
 
 #[derive(Default)]
 pub struct Tracking {
     pub keys: Keys,
     pub prefixes: Prefixes,
-    /// The number of clients that have tracking enabled.
-    pub clients: usize,
+    /// The clients that have tracking enabled.
+    pub clients: BTreeSet<ClientRef>,
     /// The number of consecutive attempts to evict tracked keys after which the table still exceeded
     /// `tracking-table-max-keys`.
     pub too_large: u32,
@@ -26,6 +30,6 @@ pub struct Tracking {
 impl Tracking {
     /// Returns true if a key change may require an invalidation message.
     pub fn is_active(&self) -> bool {
-        self.clients > 0 || !self.keys.is_empty()
+        !self.clients.is_empty() || !self.keys.is_empty()
     }
 }

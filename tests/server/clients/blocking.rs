@@ -209,3 +209,93 @@ fn blmovem_waits_for_an_existing_list_to_grow_without_delaying_other_clients() {
     pusher.call(&["LINSERT", "a", "BEFORE", "3", "2"]);
     assert_eq!(mover.reply().list(), ["3", "2", "1"].map(bulk));
 }
+
+/// Returns the IDs in the reply of XREAD or XREADGROUP for one stream.
+fn entry_ids(reply: &Reply) -> Vec<String> {
+    reply.list()[0].list()[1].list().iter().map(|entry| entry.list()[0].text()).collect()
+}
+
+#[test]
+fn xadd_reruns_only_the_blocked_readers_that_it_serves_in_fifo_order() {
+    // With these settings, OBJECT FREQ counts the lookups of a key.
+    let server = Server::with_config("save \"\"\nmaxmemory-policy allkeys-lfu\nlfu-log-factor 0\nlfu-decay-time 0\n");
+    let mut client = server.client();
+    let groups = ["even", "odd"];
+    for group in groups {
+        client.call(&["XGROUP", "CREATE", "s", group, "$", "MKSTREAM"]);
+    }
+    let mut waiters: Vec<[Client; 3]> = (0..10).map(|_| [(); 3].map(|()| server.client())).collect();
+    for (n, [even, odd, reader]) in waiters.iter_mut().enumerate() {
+        for (group, consumer) in groups.into_iter().zip([even, odd]) {
+            let read = ["XREADGROUP", "GROUP", group, &format!("c{n}"), "BLOCK", "0", "STREAMS", "s", ">"];
+            block_client(&mut client, consumer, &read);
+        }
+        let read = ["XREAD", "BLOCK", "0", "STREAMS", "other", "s", "99-0", &format!("{n}-1")];
+        block_client(&mut client, reader, &read);
+    }
+    let lookups = |client: &mut Client| match client.call(&["OBJECT", "FREQ", "s"]) {
+        Reply::Int(count) if count < 255 => count,
+        other => panic!("{other:?}"),
+    };
+    let mut costs = Vec::new();
+    for (n, served) in waiters.iter_mut().enumerate() {
+        let (id, before) = (format!("{n}-2"), lookups(&mut client));
+        client.call(&["XADD", "s", &id, "f", "v"]);
+        for waiter in served {
+            assert_eq!(entry_ids(&waiter.reply()), [id.as_str()]);
+        }
+        assert_eq!(client.info("blocked_clients"), (27 - 3 * n).to_string());
+        costs.push(lookups(&mut client) - before);
+    }
+    assert!(costs.iter().all(|cost| *cost == costs[9]), "the work depends on the remaining clients: {costs:?}");
+}
+
+#[test]
+fn xadd_keeps_blocked_consumers_seen_and_recreates_deleted_ones() {
+    let server = Server::start();
+    let (mut client, mut workers) = (server.client(), [(); 4].map(|()| server.client()));
+    client.call(&["XGROUP", "CREATE", "s", "g", "$", "MKSTREAM"]);
+    // The maximum ID means the same as `>`.
+    let ids = [">", ">", ">", "18446744073709551615-18446744073709551615"];
+    for ((worker, name), id) in workers.iter_mut().zip(["a", "b", "c", "d"]).zip(ids) {
+        block_client(&mut client, worker, &["XREADGROUP", "GROUP", "g", name, "BLOCK", "0", "STREAMS", "s", id]);
+    }
+    let field = |map: &Reply, name: &str| map.list().chunks(2).find(|pair| pair[0] == bulk(name)).unwrap()[1].clone();
+    let seen_times = |client: &mut Client| -> Vec<i64> {
+        let groups = field(&client.call(&["XINFO", "STREAM", "s", "FULL"]), "groups");
+        let time = |consumer: &Reply| match field(consumer, "seen-time") {
+            Reply::Int(time) => time,
+            other => panic!("{other:?}"),
+        };
+        field(&groups.list()[0], "consumers").list().iter().map(time).collect()
+    };
+    let before = seen_times(&mut client);
+    client.wait_server_ms(5);
+    client.call(&["XGROUP", "DELCONSUMER", "s", "g", "c"]);
+    client.call(&["XADD", "s", "1-1", "f", "v"]);
+    assert_eq!(entry_ids(&workers[0].reply()), ["1-1"]);
+    let after = seen_times(&mut client);
+    assert!(after.len() == 4 && after.iter().zip(&before).all(|(after, before)| after > before), "{after:?}");
+    assert_eq!(client.info("blocked_clients"), "3");
+    for (worker, id) in workers[1..].iter_mut().zip(["2-1", "3-1", "4-1"]) {
+        client.call(&["XADD", "s", id, "f", "v"]);
+        assert_eq!(entry_ids(&worker.reply()), [id]);
+    }
+}
+
+#[test]
+fn swapdb_serves_the_blocked_clients_of_both_databases_only() {
+    let server = Server::start();
+    let (mut client, mut waiters) = (server.client(), [(); 3].map(|()| server.client()));
+    for (waiter, (db, key)) in waiters.iter_mut().zip([("0", "b"), ("1", "a"), ("2", "a")]) {
+        waiter.call(&["SELECT", db]);
+        block_client(&mut client, waiter, &["BLPOP", "missing", key, "0"]);
+    }
+    client.call(&["RPUSH", "a", "from 0"]);
+    client.call(&["SELECT", "1"]);
+    client.call(&["RPUSH", "b", "from 1"]);
+    assert_eq!(client.info("total_blocking_keys"), "6");
+    client.call(&["SWAPDB", "0", "1"]);
+    assert_eq!([waiters[0].reply(), waiters[1].reply()], [pair("b", "from 1"), pair("a", "from 0")]);
+    assert_eq!(client.info("total_blocking_keys"), "2");
+}

@@ -60,3 +60,21 @@ fn replication_backlog_counts_as_overhead_not_dataset() {
     let at = stats.list().iter().position(|word| *word == bulk("replication.backlog")).unwrap();
     assert_eq!(stats.list()[at + 1], Reply::Int(held as i64));
 }
+
+#[test]
+fn watch_ends_at_the_first_change_and_exec_still_fails() {
+    let server = Server::start();
+    let (mut writer, mut watcher, mut bystander) = (server.client(), server.client(), server.client());
+    bystander.call(&["WATCH", "unchanged"]);
+    for change in [&["SET", "key", "2"][..], &["FLUSHDB"], &["SWAPDB", "0", "1"]] {
+        writer.call(&["SET", "key", "1"]);
+        watcher.call(&["WATCH", "key", "other"]);
+        writer.call(change);
+        assert_eq!([writer.info("watching_clients"), writer.info("total_watched_keys")], ["1", "1"], "{change:?}");
+        watcher.call(&["WATCH", "other"]);
+        watcher.call(&["MULTI"]);
+        assert_eq!(watcher.call(&["EXEC"]), Reply::Nil, "{change:?}");
+    }
+    bystander.call(&["MULTI"]);
+    assert_eq!(bystander.call(&["EXEC"]), Reply::Array(Vec::new()));
+}

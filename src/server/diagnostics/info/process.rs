@@ -99,7 +99,7 @@ pub fn clients(srv: &Server, out: &mut InfoWriter) {
         ("client_recent_max_input_buffer", input as u64),
         ("client_recent_max_output_buffer", output as u64),
         ("blocked_clients", srv.clients.parked() as u64),
-        ("tracking_clients", srv.tracking.clients as u64),
+        ("tracking_clients", srv.tracking.clients.len() as u64),
         ("pubsub_clients", srv.pubsub.clients as u64),
         ("watching_clients", srv.watch.clients() as u64),
         ("clients_in_timeout_table", srv.blocking.timer_count() as u64),

@@ -7,6 +7,8 @@
 //!
 //! Counterpart in C Redis: `xreadCommand`, `streamReplyWithRange`, `serveClientsBlockedOnStreamKey`.
 
+use std::sync::Arc;
+
 use redstart_base::millis::Millis;
 use redstart_base::num;
 use redstart_base::resp::reply::Deferred;
@@ -17,7 +19,7 @@ use super::{
 };
 use crate::call::effects::Replicate;
 use crate::call::options::timeout_millis;
-use crate::call::{BlockOn, Call, CmdError, CmdResult, WaitFor};
+use crate::call::{BlockOn, Call, CmdError, CmdResult, StreamWait, WaitFor};
 use crate::command::spec::*;
 use crate::keyspace::Keyspace;
 use crate::value::Stream;
@@ -238,6 +240,14 @@ enum ReadFrom {
     New,
 }
 
+impl ReadFrom {
+    fn of_id(id: StreamId, options: &Options<'_>) -> ReadFrom {
+        // Quirk: in XREADGROUP the maximum ID means the same as `>`, because Redis 7.0 represents `>` internally as that
+        // ID.
+        if id == StreamId::MAX && options.member.is_some() { ReadFrom::New } else { ReadFrom::After(id) }
+    }
+}
+
 /// Resolves the special ID `+` to the position just before the last entry, or to the start if the stream is empty.
 fn before_last(stream: Option<&Stream>) -> ReadFrom {
     let last = stream.and_then(|stream| stream.log().last_entry_id());
@@ -282,7 +292,7 @@ fn read_woken(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, key
     let from = match at.map(|i| call.arg(options.keys_at + options.keys + i)) {
         Some(b">") | None => ReadFrom::New,
         Some(b"+") => before_last(ks.read_typed::<Stream>(key, call)?),
-        Some(id) => ReadFrom::After(id_arg(id, 0)?),
+        Some(id) => ReadFrom::of_id(id_arg(id, 0)?, options),
     };
     if let Some((group, _)) = options.member {
         let stream = ks.write_typed::<Stream>(key, call)?;
@@ -341,12 +351,7 @@ fn starting_point(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
         )),
         b">" => Ok(ReadFrom::New),
-        id => match StreamId::parse(id, 0).ok_or(INVALID_ID)? {
-            // Quirk: in XREADGROUP the maximum ID means the same as `>`, because Redis 7.0 represents `>` internally as
-            // that ID.
-            StreamId::MAX if options.member.is_some() => Ok(ReadFrom::New),
-            id => Ok(ReadFrom::After(id)),
-        },
+        id => Ok(ReadFrom::of_id(StreamId::parse(id, 0).ok_or(INVALID_ID)?, options)),
     }
 }
 
@@ -584,6 +589,7 @@ fn wait(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, from: &[R
     let keys = call.args.from(options.keys_at).take(options.keys);
     let wait_for = if options.member.is_some() { WaitFor::Group } else { WaitFor::Stream };
     let mut on = BlockOn { retry_at: next_idle(ks, call, options), ..BlockOn::new(wait_for, keys, deadline) };
+    on.stream_waits = stream_waits(options, from);
     let ids_at = options.keys_at + options.keys;
     if call.args.from(ids_at).any(|id| id == b"$") {
         let mut argv = Argv::new();
@@ -596,6 +602,22 @@ fn wait(ks: &mut Keyspace, call: &mut Call<'_>, options: &Options<'_>, from: &[R
         on = on.rerun_as(argv);
     }
     call.block_on(on);
+}
+
+/// Returns what the client waits for in each stream. With CLAIM it returns nothing, because a delivery to any consumer
+/// can change the time of the next retry.
+fn stream_waits(options: &Options<'_>, from: &[ReadFrom]) -> Vec<StreamWait> {
+    if options.claim.is_some() {
+        return Vec::new();
+    }
+    let member = options.member.map(|(group, consumer)| (Arc::<[u8]>::from([group, consumer].concat()), group.len()));
+    let wait = |from: &ReadFrom| match *from {
+        ReadFrom::After(StreamId { ms, seq }) => Some(StreamWait::EntryAfter { ms, seq }),
+        ReadFrom::New => {
+            member.clone().map(|(names, group_len)| StreamWait::Undelivered { names, group_len, consumer_hint: 0 })
+        }
+    };
+    from.iter().map_while(wait).collect()
 }
 
 /// Returns the time at which the next pending entry becomes claimable, if the CLAIM option is given.

@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use redstart_base::bytes::is_same;
+
 use super::id::StreamId;
 
 /// The value of [`Group::entries_read`] when it is not known how many entries a group has read.
@@ -126,6 +128,18 @@ impl Group {
 
     pub(crate) fn find(&self, name: &[u8]) -> Option<ConsumerId> {
         self.search(name).ok().map(|at| self.order[at])
+    }
+
+    /// Sets a consumer's seen time. Returns false if there is no such consumer. Tries the index `hint` before it
+    /// searches, and corrects it.
+    #[inline]
+    pub(crate) fn set_seen_time(&mut self, name: &[u8], hint: &mut u32, now: i64) -> bool {
+        if !matches!(self.consumers.get(*hint as usize), Some(Some(consumer)) if is_same(&consumer.name, name)) {
+            let Some(id) = self.find(name) else { return false };
+            *hint = id.0;
+        }
+        self.consumer_mut(ConsumerId(*hint)).seen_time = now;
+        true
     }
 
     /// Adds a consumer with `now` as its seen time. Returns `None` if the name is already in use.
