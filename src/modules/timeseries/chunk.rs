@@ -51,6 +51,22 @@ pub(super) struct Chunk {
     pub state: State,
 }
 
+/// A sample of a compressed chunk, with what a decoder needs to continue from there.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Cursor {
+    /// The state after the sample.
+    state: State,
+    /// The bits and the samples of the chunk up to and including the sample.
+    bits: u32,
+    len: u32,
+}
+
+impl Cursor {
+    pub(super) fn time(&self) -> u64 {
+        self.state.last.time
+    }
+}
+
 impl Chunk {
     pub(super) fn new(first: Sample, layout: Layout) -> Chunk {
         let mut chunk = Chunk { words: Vec::new(), bits: 0, len: 1, first, state: State::new(first) };
@@ -109,6 +125,80 @@ impl Chunk {
         }
         self.state.has_nan |= !sample.is_number();
         (self.first, self.state.last) = (self.get(0), self.get(self.len as usize - 1));
+    }
+
+    /// Returns the samples of a compressed chunk from the one at `cursor` on.
+    pub(super) fn samples_from(&self, cursor: &Cursor) -> Decoder<'_> {
+        let remaining = u64::from(self.len - cursor.len) + 1;
+        let mut decoder = Decoder::new(Encoding::Compressed, self.first, remaining, &self.words);
+        decoder.input.skip(cursor.bits);
+        decoder.state = cursor.state;
+        decoder
+    }
+
+    /// Returns the samples of a compressed chunk that follow `cursor`, or all of them without a cursor.
+    fn samples_after(&self, cursor: Option<&Cursor>) -> Decoder<'_> {
+        let Some(cursor) = cursor else { return self.samples(Encoding::Compressed, 0) };
+        let mut decoder = self.samples_from(cursor);
+        decoder.next();
+        decoder
+    }
+
+    /// Searches a compressed chunk for `time`, beginning at the older sample `start`. Returns the last sample before
+    /// `time`, and the value at `time`.
+    pub(super) fn seek(&self, start: Option<Cursor>, time: u64) -> (Option<Cursor>, Option<f64>) {
+        let (mut before, mut rest) = (start, self.samples_after(start.as_ref()));
+        while let Some(sample) = rest.next() {
+            if sample.time >= time {
+                return (before, (sample.time == time).then_some(sample.value));
+            }
+            let len = self.len - rest.remaining as u32;
+            before = Some(Cursor { state: rest.state, bits: rest.input.position(), len });
+        }
+        (before, None)
+    }
+
+    /// Returns a copy of a compressed chunk in which `sample` follows `before`, or `None` if the copy does not fit. The
+    /// sample replaces one with the same timestamp, which must not be NaN.
+    ///
+    /// The encoding of a sample depends on those before it. The later samples are therefore encoded again, but only
+    /// until the encoder reaches the state that it had in the old chunk. The remaining bits are copied.
+    pub(super) fn with_sample(&self, before: Option<&Cursor>, sample: Sample, layout: Layout) -> Option<Chunk> {
+        let mut chunk = Chunk::new(sample, layout);
+        // Most samples add at most two words.
+        chunk.words.reserve_exact(self.words.len() + 2);
+        if let Some(&Cursor { state, bits, len }) = before {
+            chunk.words.extend_from_slice(&self.words[..bits as usize / 64]);
+            chunk.words.extend((bits % 64 > 0).then(|| self.words[bits as usize / 64] & ((1 << (bits % 64)) - 1)));
+            (chunk.first, chunk.state, chunk.bits, chunk.len) = (self.first, state, bits, len);
+            chunk.push(sample, layout).then_some(())?;
+        }
+        let mut rest = self.samples_after(before);
+        while let Some(old) = rest.next() {
+            if old.time != sample.time && !chunk.push(old, layout) {
+                return None;
+            }
+            if chunk.state.encodes_like(&rest.state) {
+                let count = self.bits - rest.input.position();
+                chunk.append_rest(&mut rest.input, count, layout.chunk_size).then_some(())?;
+                (chunk.state, chunk.len) = (self.state, chunk.len + rest.remaining as u32);
+                break;
+            }
+        }
+        chunk.state.has_nan = self.state.has_nan || !sample.is_number();
+        chunk.words.shrink_to_fit();
+        Some(chunk)
+    }
+
+    /// Appends the last `count` bits of `input`. Returns false if they do not fit.
+    fn append_rest(&mut self, input: &mut BitReader<'_>, count: u32, chunk_size: u32) -> bool {
+        let (end, head) = (self.bits + count, count.min(self.bits.wrapping_neg() % 64));
+        if end > chunk_size * 8 || !self.append(&[(input.read(head), head)], chunk_size) {
+            return false;
+        }
+        self.words.extend((0..(count - head).div_ceil(64)).map(|_| input.read(64)));
+        self.bits = end;
+        true
     }
 
     fn append(&mut self, fields: &[Field], chunk_size: u32) -> bool {

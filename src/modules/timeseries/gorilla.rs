@@ -37,6 +37,12 @@ impl State {
         64 - u32::from(self.leading + self.trailing)
     }
 
+    /// Returns true if both states give the same encoding for all following samples.
+    pub(super) fn encodes_like(&self, other: &State) -> bool {
+        let parts = |it: &State| (it.last.time, it.last.value.to_bits(), it.step, it.leading, it.trailing);
+        parts(self) == parts(other)
+    }
+
     /// Advances to `sample`, and returns its encoding.
     pub(super) fn encode(&mut self, sample: Sample) -> [Field; 4] {
         let step = sample.time.wrapping_sub(self.last.time);
@@ -120,6 +126,11 @@ impl<'a> BitReader<'a> {
         BitReader { words, position: 0 }
     }
 
+    /// Returns the number of bits that have been consumed.
+    pub(super) fn position(&self) -> u32 {
+        self.position as u32
+    }
+
     /// Returns the next 64 bits without consuming them.
     #[inline]
     fn peek(&self) -> u64 {
@@ -128,13 +139,13 @@ impl<'a> BitReader<'a> {
     }
 
     #[inline]
-    fn skip(&mut self, width: u32) {
+    pub(super) fn skip(&mut self, width: u32) {
         self.position += width as usize;
     }
 
     /// Reads up to 64 bits.
     #[inline]
-    fn read(&mut self, width: u32) -> u64 {
+    pub(super) fn read(&mut self, width: u32) -> u64 {
         let value = low_bits(self.peek(), width);
         self.skip(width);
         value

@@ -89,7 +89,8 @@ impl ModuleValue for Series {
 
     fn memory(&self) -> usize {
         let names: usize = self.linked_keys().iter().map(|key| key.len()).sum();
-        self.samples.memory() + self.labels.memory() + self.rules.capacity() * size_of::<Rule>() + names
+        let checkpoints: usize = self.rules.iter().filter_map(|rule| rule.checkpoint.as_deref()).map(size_of_val).sum();
+        self.samples.memory() + self.labels.memory() + self.rules.capacity() * size_of::<Rule>() + names + checkpoints
     }
 
     fn free_effort(&self) -> usize {

@@ -16,6 +16,18 @@ pub(super) struct Rule {
     /// `None` until the rule has seen a sample.
     pub open: Option<Bucket>,
     pub accumulator: Accumulator,
+    /// Set by an upsert. It is not saved, and changes no result.
+    pub checkpoint: Option<Box<Checkpoint>>,
+}
+
+/// The state of a bucket's aggregation just before the sample at `time`.
+///
+/// An aggregator cannot take a sample back without rounding errors, so a changed sample makes the rule aggregate the
+/// bucket again. If no earlier sample has changed, the rule can begin here.
+#[derive(Debug)]
+pub(super) struct Checkpoint {
+    time: u64,
+    accumulator: Accumulator,
 }
 
 /// A change that a rule needs in its destination.
@@ -33,7 +45,8 @@ pub(super) enum Edit {
 
 impl Rule {
     pub(super) fn new(destination: &[u8], aggregator: Aggregator, buckets: Buckets) -> Rule {
-        Rule { destination: destination.into(), buckets, open: None, accumulator: Accumulator::new(aggregator) }
+        let accumulator = Accumulator::new(aggregator);
+        Rule { destination: destination.into(), buckets, open: None, accumulator, checkpoint: None }
     }
 
     pub(super) fn aggregator(&self) -> Aggregator {
@@ -66,14 +79,24 @@ impl Rule {
     pub(super) fn on_upsert(&mut self, samples: &Samples, time: u64) -> Option<Edit> {
         let bucket = self.buckets.at(time);
         if samples.last().is_some_and(|last| bucket.contains(last.time)) {
-            self.reopen(samples);
+            (self.open, self.accumulator) = (Some(bucket), self.accumulate(samples, bucket, Some(time)));
             return None;
         }
-        Some(self.recompute(samples, bucket))
+        Some(self.recompute(samples, bucket, Some(time)))
+    }
+
+    /// Accounts for the chunks that retention has dropped.
+    pub(super) fn on_oldest_dropped(&mut self, samples: &Samples) {
+        // The checkpoint depends on its bucket, and for `twa` on the last number before that bucket.
+        self.checkpoint.take_if(|checkpoint| {
+            let first = samples.scan(0, checkpoint.time, Direction::Forward).find(Sample::is_number);
+            first.is_none_or(|first| first.time >= self.buckets.at(checkpoint.time).start)
+        });
     }
 
     /// Accounts for the deletion of the samples in `from..=to`.
     pub(super) fn on_delete(&mut self, samples: &Samples, from: u64, to: u64) -> Vec<Edit> {
+        self.checkpoint = None;
         let (first, last) = (self.buckets.at(from), self.buckets.at(to));
         let mut edits = vec![Edit::Delete { from: first.start, to: last.start }];
         if let Some(old) = self.open.filter(|open| open.start <= to) {
@@ -84,27 +107,39 @@ impl Rule {
         }
         let is_closed = |bucket: &Bucket| samples.last().is_some_and(|newest| newest.time >= bucket.end);
         let edges = [first, last].into_iter().take(if first == last { 1 } else { 2 });
-        edits.extend(edges.filter(is_closed).map(|bucket| self.recompute(samples, bucket)));
+        edits.extend(edges.filter(is_closed).map(|bucket| self.recompute(samples, bucket, None)));
         edits
     }
 
     fn reopen(&mut self, samples: &Samples) {
         self.open = samples.last().map(|last| self.buckets.at(last.time));
-        self.accumulator = self.open.map_or(Accumulator::new(self.aggregator()), |open| self.accumulate(samples, open));
+        let empty = Accumulator::new(self.aggregator());
+        self.accumulator = self.open.map_or(empty, |open| self.accumulate(samples, open, None));
     }
 
-    fn recompute(&self, samples: &Samples, bucket: Bucket) -> Edit {
+    fn recompute(&mut self, samples: &Samples, bucket: Bucket, upserted: Option<u64>) -> Edit {
         let next = self.neighbor(samples, bucket.end, MAX_TIME, Direction::Forward);
-        match self.accumulate(samples, bucket).finish(bucket.end, next) {
+        match self.accumulate(samples, bucket, upserted).finish(bucket.end, next) {
             Some(value) => Edit::Update(Sample { time: bucket.start, value }),
             None => Edit::Delete { from: bucket.start, to: bucket.start },
         }
     }
 
-    fn accumulate(&self, samples: &Samples, bucket: Bucket) -> Accumulator {
-        let previous = bucket.start.checked_sub(1).and_then(|to| self.neighbor(samples, 0, to, Direction::Reverse));
-        let mut accumulator = Accumulator::start(self.aggregator(), bucket.start, previous);
-        for sample in samples.scan(bucket.start, bucket.end - 1, Direction::Forward) {
+    /// Aggregates a bucket. `upserted` is the time of the sample that has changed, to which the checkpoint moves.
+    fn accumulate(&mut self, samples: &Samples, bucket: Bucket, upserted: Option<u64>) -> Accumulator {
+        let is_valid = |it: &Checkpoint| upserted.is_some_and(|time| (bucket.start..=time).contains(&it.time));
+        let (from, mut accumulator) = match self.checkpoint.take() {
+            Some(checkpoint) if is_valid(&checkpoint) => (checkpoint.time, checkpoint.accumulator),
+            _ => {
+                let before = bucket.start.checked_sub(1);
+                let previous = before.and_then(|to| self.neighbor(samples, 0, to, Direction::Reverse));
+                (bucket.start, Accumulator::start(self.aggregator(), bucket.start, previous))
+            }
+        };
+        for sample in samples.scan(from, bucket.end - 1, Direction::Forward) {
+            if Some(sample.time) == upserted {
+                self.checkpoint = Some(Box::new(Checkpoint { time: sample.time, accumulator }));
+            }
             accumulator.add(sample, Direction::Forward);
         }
         accumulator

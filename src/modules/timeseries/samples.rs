@@ -1,7 +1,7 @@
 //! The samples of one series, as a sorted sequence of chunks.
 //!
-//! Appending takes constant time. A sample is stored in place in an uncompressed chunk that has room for it. Any other
-//! change decodes and encodes the chunks at its edges.
+//! Appending takes constant time. A sample is stored in place in an uncompressed chunk that has room for it. In a
+//! compressed chunk, only the samples around it are encoded again. A deletion or an overflow rewrites whole chunks.
 //!
 //! Invariants: chunks do not overlap. Where a chunk ends depends only on the commands and survives saving and loading,
 //! so retention, which drops whole chunks, drops the same samples on a master and its replicas.
@@ -11,7 +11,7 @@
 use std::collections::{VecDeque, vec_deque};
 use std::ops::Range;
 
-use super::chunk::{Chunk, Decoder, Encoding, Layout, UNCOMPRESSED_SAMPLE_SIZE};
+use super::chunk::{Chunk, Cursor, Decoder, Encoding, Layout, UNCOMPRESSED_SAMPLE_SIZE};
 use super::{Direction, Sample};
 
 #[derive(Debug)]
@@ -21,17 +21,19 @@ pub(super) struct Samples {
     len: u64,
     /// The total size of the chunks' buffers.
     buffer_bytes: usize,
+    /// The sample before the latest upsert in a compressed chunk. Counters and backfills write near it again.
+    cursor: Option<Box<Cursor>>,
 }
 
 impl Samples {
     pub(super) fn new(layout: Layout) -> Samples {
-        Samples { layout, chunks: VecDeque::new(), len: 0, buffer_bytes: 0 }
+        Samples { layout, chunks: VecDeque::new(), len: 0, buffer_bytes: 0, cursor: None }
     }
 
     /// Returns a copy with its own count of bytes, because a cloned buffer has no spare capacity.
     pub(super) fn duplicate(&self) -> Samples {
         let chunks = self.chunks.clone();
-        Samples { buffer_bytes: chunks.iter().map(Chunk::memory).sum(), chunks, ..*self }
+        Samples { buffer_bytes: chunks.iter().map(Chunk::memory).sum(), chunks, cursor: None, ..*self }
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -51,7 +53,7 @@ impl Samples {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.chunks.capacity() * size_of::<Chunk>() + self.buffer_bytes
+        self.chunks.capacity() * size_of::<Chunk>() + self.buffer_bytes + self.cursor.as_deref().map_or(0, size_of_val)
     }
 
     /// Appends a sample that is newer than all others to the last chunk. Returns false if it needs a new chunk.
@@ -89,6 +91,7 @@ impl Samples {
     }
 
     fn remove_chunks(&mut self, indexes: Range<usize>) {
+        self.cursor = None;
         for chunk in self.chunks.drain(indexes) {
             self.len -= u64::from(chunk.len);
             self.buffer_bytes -= chunk.memory();
@@ -130,6 +133,31 @@ impl Samples {
                 return Ok(());
             }
         }
+        if let (Encoding::Compressed, Some(chunk)) = (self.layout.encoding, self.chunks.get(index)) {
+            let start = self.cursor.as_deref().filter(|it| (chunk.first.time..sample.time).contains(&it.time()));
+            let (before, old) = chunk.seek(start.copied(), sample.time);
+            let sample = Sample { value: old.map_or(Ok(sample.value), merge)?, ..sample };
+            // Only a pass over all samples can tell whether another NaN remains.
+            if !old.is_some_and(f64::is_nan)
+                && let Some(new) = chunk.with_sample(before.as_ref(), sample, self.layout)
+            {
+                self.buffer_bytes = self.buffer_bytes + new.memory() - chunk.memory();
+                self.len += u64::from(old.is_none());
+                (self.chunks[index], self.cursor) = (new, before.map(Box::new));
+                return Ok(());
+            }
+            return self.rewrite_chunk(index, sample, |_| Ok(sample.value));
+        }
+        self.rewrite_chunk(index, sample, merge)
+    }
+
+    /// Like [`Samples::upsert`], but encodes the whole chunk at `index` again, and splits it if necessary.
+    pub(super) fn rewrite_chunk<E>(
+        &mut self,
+        index: usize,
+        sample: Sample,
+        merge: impl FnOnce(f64) -> Result<f64, E>,
+    ) -> Result<(), E> {
         let mut samples = self.decode(index);
         match samples.binary_search_by_key(&sample.time, |old| old.time) {
             Ok(at) => samples[at].value = merge(samples[at].value)?,
@@ -159,9 +187,11 @@ impl Samples {
         before - self.len
     }
 
-    /// Drops the chunks whose samples are all older than `time`.
-    pub(super) fn drop_chunks_before(&mut self, time: u64) {
-        self.remove_chunks(0..self.overlapping(time, u64::MAX).start);
+    /// Drops the chunks whose samples are all older than `time`. Returns true if there were any.
+    pub(super) fn drop_chunks_before(&mut self, time: u64) -> bool {
+        let count = self.overlapping(time, u64::MAX).start;
+        self.remove_chunks(0..count);
+        count > 0
     }
 
     /// Returns the number of samples that are older than `time`.
@@ -173,8 +203,14 @@ impl Samples {
 
     /// Iterates over the samples in `from..=to`.
     pub(super) fn scan(&self, from: u64, to: u64, direction: Direction) -> Scan<'_> {
-        let (chunks, encoding) = (self.chunks.range(self.overlapping(from, to)), self.layout.encoding);
-        Scan { chunks, encoding, from, to, direction, decoder: None, batch: Vec::new(), consumed: 0 }
+        let (mut chunks, encoding) = (self.chunks.range(self.overlapping(from, to)), self.layout.encoding);
+        let cursor = self.cursor.as_deref().filter(|_| direction == Direction::Forward);
+        let decoder = cursor.and_then(|cursor| {
+            let first = chunks.clone().next().filter(|chunk| (chunk.first.time..=from).contains(&cursor.time()))?;
+            chunks.next();
+            Some(first.samples_from(cursor))
+        });
+        Scan { chunks, encoding, from, to, direction, decoder, batch: Vec::new(), consumed: 0 }
     }
 }
 

@@ -176,7 +176,9 @@ impl Series {
             return self.samples.upsert(sample, |old| policy.merge(old, sample.value));
         }
         if !self.samples.push_to_last_chunk(sample) {
-            self.samples.drop_chunks_before(self.retained_from());
+            if self.samples.drop_chunks_before(self.retained_from()) {
+                self.rules.iter_mut().for_each(|rule| rule.on_oldest_dropped(&self.samples));
+            }
             self.samples.push_to_new_chunk(sample);
         }
         Ok(())
@@ -195,6 +197,8 @@ impl Series {
 
     /// Applies an edit from the rule that writes to this series.
     pub(super) fn apply(&mut self, edit: Edit) {
+        // RESTORE can give a destination rules of its own, which do not follow these edits.
+        self.rules.iter_mut().for_each(|rule| rule.checkpoint = None);
         match edit {
             Edit::Close(sample) | Edit::Update(sample) if sample.time >= self.retained_from() => {
                 self.store(sample, DuplicatePolicy::Last).expect("the policy LAST accepts every sample");

@@ -8,7 +8,7 @@ use redstart_store::value::module::{Item, ItemBuffer, ModuleValue};
 use super::aggregator::{Aggregator, Buckets};
 use super::chunk::{Encoding, Layout};
 use super::query::{Aggregation, Query, Rows, SeriesRows};
-use super::rule::Rule;
+use super::rule::{Edit, Rule};
 use super::series::{DuplicatePolicy, Series};
 use super::{Direction, MAX_TIME, Sample};
 
@@ -118,6 +118,72 @@ fn timeseries_compactions_equal_a_query_after_late_writes_deletions_and_reloads(
             let expected = query(&source, (0, MAX_TIME), Direction::Forward, by(aggregator, buckets, false));
             assert_close(&compacted, &expected, aggregator);
         }
+    }
+}
+
+#[test]
+fn timeseries_upsert_gives_the_same_chunks_as_encoding_them_again() {
+    for seed in 0..12 {
+        let layout = Layout { encoding: Encoding::Compressed, chunk_size: [48, 256][seed as usize % 2] };
+        let (mut rng, mut fast, mut plain) = (Rng::new(seed), Series::new(layout), Series::new(layout));
+        let mut time = 5000;
+        for _ in 0..400 {
+            time = if rng.below(10) == 0 { 2000 + rng.below(3000) } else { time + rng.below(4) * 3 - seed % 3 * 3 };
+            let value = [1.0, small_value(&mut rng), rng.below(1000) as f64 / 7.0][rng.index(1 + seed as usize / 4)];
+            let (sample, merge) = (Sample { time, value }, |_| Ok::<_, ()>(value));
+            let index = plain.samples.chunks().partition_point(|chunk| chunk.first.time <= time).saturating_sub(1);
+            fast.samples.upsert(sample, merge).unwrap();
+            plain.samples.rewrite_chunk(index, sample, merge).unwrap();
+            assert_eq!(format!("{:?}", fast.samples.chunks()), format!("{:?}", plain.samples.chunks()));
+            assert_eq!(fast.samples.len(), plain.samples.len());
+        }
+    }
+}
+
+#[test]
+fn timeseries_checkpoint_of_a_rule_changes_no_result() {
+    for (seed, (_, aggregator)) in (0..).zip(Aggregator::ALL.repeat(3)) {
+        let (mut rng, retention) = (Rng::new(seed), [0, 25, 90][seed as usize / Aggregator::ALL.len()]);
+        let [mut fast, mut plain] = [Encoding::Compressed; 2].map(|it| Series { retention, ..new_series(it) });
+        let mut time = 0;
+        for step in 0..400 {
+            let newest = fast.samples.last().unwrap_or_default().time;
+            time = match rng.below(12) {
+                0 => newest.saturating_sub(rng.below(100)),
+                1..=3 => newest + rng.below(4),
+                _ => time + rng.below(3),
+            };
+            let (sample, deletes) = (Sample { time, value: small_value(&mut rng) / 7.0 }, rng.below(40) == 0);
+            plain.rules.iter_mut().for_each(|rule| rule.checkpoint = None);
+            let [fast, plain] = [&mut fast, &mut plain].map(|series| {
+                if step == 10 {
+                    series.rules.push(Rule::new(b"destination", aggregator, Buckets { duration: 60, alignment: 0 }));
+                }
+                let edits = if deletes {
+                    Ok(series.delete(time, time + 3).1)
+                } else {
+                    series.add(sample, DuplicatePolicy::Last)
+                };
+                format!("{edits:?} {:?}", series.rules.first().map(|rule| (rule.open, rule.accumulator)))
+            });
+            assert_eq!(fast, plain, "{seed} {step}");
+        }
+    }
+}
+
+#[test]
+fn timeseries_counter_and_backfill_do_not_read_the_earlier_samples_of_their_bucket() {
+    for newest in [None, Some(1 << 20)] {
+        let mut series = new_series(Encoding::Compressed);
+        series.rules.push(Rule::new(b"destination", Aggregator::Sum, Buckets { duration: 1000, alignment: 0 }));
+        for time in newest.into_iter().chain(0..500).chain([499]) {
+            series.add(Sample { time, value: 1.0 }, DuplicatePolicy::Last).unwrap();
+        }
+        // A rule that read the bucket again would notice this deletion.
+        series.samples.delete(0, 400);
+        let edits = series.add(Sample { time: 499, value: 2.0 }, DuplicatePolicy::Last).unwrap();
+        let sum = if let [(_, Edit::Update(sample))] = &edits[..] { Some(*sample) } else { series.rules[0].latest() };
+        assert_eq!(sum, Some(Sample { time: 0, value: 501.0 }));
     }
 }
 
