@@ -9,6 +9,7 @@
 //! Counterpart in C Redis: `module.c`, and the `RedisModule_OnLoad` function of each module.
 
 pub(crate) mod builtin;
+mod bytes;
 mod configured;
 pub mod context;
 pub mod json;

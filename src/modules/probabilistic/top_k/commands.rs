@@ -16,11 +16,11 @@ use crate::probabilistic::{
 pub(super) const ALL: &[DataCommand] = &[ADD, COUNT, INCRBY, INFO, LIST, QUERY, RESERVE];
 
 const ACL_FAST: Categories = Categories::TOPK.or(Categories::FAST);
-const PER_ITEM: &str = "O(N*(K+D)) for N items, K top items and depth D.";
+const PER_ITEM: &str = "O(N*(log(K)+D)) for N items, K top items and depth D.";
 const TOPK_READ: Spec = Spec { acl: Categories::TOPK, since: "2.0.0", complexity: PER_ITEM, ..READ_SPEC };
 const TOPK_WRITE: Spec = Spec { acl: Categories::TOPK, since: "2.0.0", complexity: PER_ITEM, ..WRITE_SPEC };
 
-/// The largest `k` of a new sketch. Adding an item may search the whole heap.
+/// The largest `k` of a new sketch.
 const MAX_K: u64 = 1_000_000;
 const MAX_INCREMENT: u64 = 100_000;
 /// The default width, depth and decay.

@@ -4,6 +4,7 @@
 
 mod commands;
 mod persistence;
+mod positions;
 mod sketch;
 #[cfg(test)]
 mod tests;

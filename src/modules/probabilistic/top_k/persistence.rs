@@ -7,6 +7,7 @@
 
 use redstart_store::value::module::{ItemReader, ItemWriter, LoadError, ModuleValue};
 
+use super::positions::Positions;
 use super::sketch::{BUCKET_LEN, HeapEntry, TopK};
 use crate::probabilistic::{MAX_DEPTH, require, require_known_version};
 
@@ -40,8 +41,8 @@ impl ModuleValue for TopK {
             let is_used = !item.is_empty() || fingerprint != 0;
             heap.push(HeapEntry { fingerprint, count, item: is_used.then(|| item.into()) });
         }
-        let draws = field(&entries, PADDING_OFFSET);
-        Ok(TopK { width: width as u32, depth: depth as u32, decay, buckets, heap, draws, item_bytes })
+        let (draws, positions) = (field(&entries, PADDING_OFFSET), Positions::of(&heap));
+        Ok(TopK { width: width as u32, depth: depth as u32, decay, buckets, heap, positions, draws, item_bytes })
     }
 
     fn save(&self, out: &mut dyn ItemWriter) {
@@ -63,7 +64,8 @@ impl ModuleValue for TopK {
     }
 
     fn memory(&self) -> usize {
-        self.buckets.capacity() + self.heap.capacity() * size_of::<HeapEntry>() + self.item_bytes
+        let positions = if self.positions.is_some() { Positions::memory(self.heap.len()) } else { 0 };
+        self.buckets.capacity() + self.heap.capacity() * size_of::<HeapEntry>() + positions + self.item_bytes
     }
 
     fn free_effort(&self) -> usize {

@@ -16,6 +16,9 @@ use redstart_base::rng::Rng;
 use redstart_store::call::CmdError;
 use redstart_store::keyspace::MemoryBudget;
 
+use super::positions::Positions;
+use crate::bytes;
+
 /// The bytes of a bucket: a 32-bit fingerprint and a 32-bit count.
 pub(super) const BUCKET_LEN: usize = 8;
 const FINGERPRINT_SEED: u32 = 1919;
@@ -28,6 +31,8 @@ pub(super) struct TopK {
     /// The rows of buckets. They are kept as little-endian bytes, so that saving needs no copy.
     pub buckets: Vec<u8>,
     pub heap: Vec<HeapEntry>,
+    /// Without it, an item is searched for in the whole heap.
+    pub positions: Option<Positions>,
     /// The number of additions that have needed random numbers, modulo 2^32.
     pub draws: u32,
     /// The total length of the items in the heap.
@@ -51,7 +56,9 @@ struct Bucket {
 impl TopK {
     pub(super) fn new(k: u32, width: u32, depth: u32, decay: f64, budget: &mut MemoryBudget) -> Result<TopK, CmdError> {
         let buckets = budget.zeroed((u64::from(width) * u64::from(depth)).saturating_mul(BUCKET_LEN as u64))?;
-        Ok(TopK { width, depth, decay, buckets, heap: budget.zeroed(k.into())?, draws: 0, item_bytes: 0 })
+        budget.claim(Positions::memory(k as usize) as u64)?;
+        let heap: Vec<HeapEntry> = budget.zeroed(k.into())?;
+        Ok(TopK { width, depth, decay, buckets, positions: Positions::of(&heap), heap, draws: 0, item_bytes: 0 })
     }
 
     /// Counts `increment` occurrences of `item`. Returns the item that this removes from the heap, if any.
@@ -66,7 +73,11 @@ impl TopK {
             self.sift_down(index);
             return None;
         }
+        if let Some(positions) = &mut self.positions {
+            positions.remove(&self.heap, 0);
+        }
         let removed = std::mem::replace(&mut self.heap[0], HeapEntry { fingerprint, count, item: Some(item.into()) });
+        self.positions.take_if(|positions| !positions.insert(&self.heap, 0));
         self.item_bytes = self.item_bytes + item.len() - removed.item.as_ref().map_or(0, |item| item.len());
         self.sift_down(0);
         removed.item
@@ -126,7 +137,14 @@ impl TopK {
     }
 
     fn heap_index(&self, item: &[u8], fingerprint: u32) -> Option<usize> {
-        self.heap.iter().rposition(|entry| entry.fingerprint == fingerprint && entry.item.as_deref() == Some(item))
+        let is_item = |entry: &HeapEntry| {
+            entry.fingerprint == fingerprint && entry.item.as_deref().is_some_and(|other| bytes::equal(other, item))
+        };
+        match &self.positions {
+            // A loaded heap can have an item twice.
+            Some(positions) => positions.candidates(fingerprint).filter(|index| is_item(&self.heap[*index])).max(),
+            None => self.heap.iter().rposition(is_item),
+        }
     }
 
     /// Moves the entry at `start` down the heap. As in Redis, the entry passes a child with an equal count only in the
@@ -136,6 +154,9 @@ impl TopK {
         while let Some(child) = (2 * index + 1..heap.len()).take(2).min_by_key(|child| heap[*child].count) {
             if heap[child].count > heap[index].count || (heap[child].count == heap[index].count && index != start) {
                 break;
+            }
+            if let Some(positions) = &mut self.positions {
+                positions.swap(heap, index, child);
             }
             heap.swap(index, child);
             index = child;

@@ -2,7 +2,8 @@
 
 use redstart_base::rng::Rng;
 
-use super::sketch::TopK;
+use super::positions::Positions;
+use super::sketch::{HeapEntry, TopK};
 use crate::probabilistic::test_support::*;
 
 fn new(k: u32, width: u32, depth: u32, decay: f64) -> TopK {
@@ -34,6 +35,30 @@ fn top_k_continues_identically_after_a_reload() {
     }
     assert_eq!((saved(&sketch), sketch.item_bytes), (saved(&copy), copy.item_bytes));
     assert!(sketch.draws > 1000);
+}
+
+#[test]
+fn top_k_with_a_large_k_finds_items_in_few_steps_and_like_a_search_of_the_heap() {
+    let (mut sketch, mut rng) = (new(300, 500, 3, 0.9), Rng::new(3));
+    let mut plain = TopK { positions: None, ..sketch.clone() };
+    for step in 0..10_000 {
+        let (added, asked, increment) = (item(rng.below(1500)), item(rng.below(1500)), rng.below(4) as u32);
+        assert_eq!(sketch.add(&added, increment), plain.add(&added, increment));
+        assert_eq!((sketch.contains(&asked), sketch.count(&asked)), (plain.contains(&asked), plain.count(&asked)));
+        if step % 4000 == 100 {
+            sketch = reloaded(&sketch);
+        }
+    }
+    assert_eq!(saved(&sketch), saved(&plain));
+    let positions = sketch.positions.unwrap();
+    let steps: usize = sketch.heap.iter().map(|entry| positions.candidates(entry.fingerprint).count()).sum();
+    assert!(steps < 6 * sketch.heap.len(), "{steps}");
+}
+
+#[test]
+fn top_k_builds_no_table_for_colliding_fingerprints() {
+    let entry = HeapEntry { fingerprint: 7, count: 1, item: Some(b"a".as_slice().into()) };
+    assert!(Positions::of(&vec![entry; 1000]).is_none());
 }
 
 #[test]
