@@ -185,6 +185,17 @@ impl Items {
         Items { segments, len, heap }
     }
 
+    /// See [`JsonRef::for_each_block`].
+    pub(super) fn for_each_block(&self, visit: &mut dyn FnMut(&[u8])) {
+        for segment in &self.segments {
+            match segment {
+                Segment::Run(run) => visit(&run.bytes),
+                Segment::Large(node) => node.as_ref().for_each_block(visit),
+                Segment::Group(group) => group.for_each_block(visit),
+            }
+        }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len
     }

@@ -37,6 +37,8 @@ const MEDIUM_STRING: u8 = 0xe5;
 const LONG_STRING: u8 = 0xe6;
 const ARRAY: u8 = 0xe7;
 const OBJECT: u8 = 0xe8;
+/// No packed value starts with this byte.
+pub(super) const UNUSED_TAG: u8 = 0xe9;
 const SIGNED: u8 = 0xf0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

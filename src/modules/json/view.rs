@@ -82,6 +82,19 @@ impl<'a> JsonRef<'a> {
         }
     }
 
+    /// Passes the stored form of the value to `visit`, for hashing. Different values give different bytes, but equal
+    /// values can do so too.
+    pub(crate) fn for_each_block(self, visit: &mut dyn FnMut(&[u8])) {
+        match self.0 {
+            Storage::Packed(bytes) => visit(bytes),
+            Storage::Tree(tree) => {
+                visit(&[packed::UNUSED_TAG, tree.kind as u8]);
+                visit(&tree.items.len().to_le_bytes());
+                tree.items.for_each_block(visit);
+            }
+        }
+    }
+
     pub(super) fn to_node(self) -> Node {
         match self.0 {
             Storage::Packed(bytes) => Node::Packed(bytes.to_vec()),

@@ -6,6 +6,7 @@
 //! | `index/` | the contents of an index |
 //! | `query/` | parsing, planning, evaluating and scoring queries |
 //! | `document`, `text`, `chinese`, `geo` | reading values, and analysing them |
+//! | `deadline`, `memory` | the limits on the time and the memory of a query |
 //! | `aggregate/` | FT.AGGREGATE, its expressions and its cursors; FT.HYBRID |
 //! | `suggestions`, `dictionaries` | the FT.SUG* and FT.DICT* commands |
 //! | `catalog/`, `cluster` | sharing definitions with the other masters of a cluster, and querying them |
@@ -30,6 +31,7 @@ mod filter;
 pub mod fuzzing;
 mod geo;
 mod index;
+mod memory;
 pub(crate) mod persistence;
 mod query;
 mod schema;

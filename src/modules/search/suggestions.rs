@@ -146,7 +146,9 @@ impl Suggestions {
         if is_fuzzy {
             self.visit_similar(&letters, add);
         } else {
-            let range = self.entries_from(prefix.as_bytes()).take_while(|(key, _)| key.starts_with(prefix.as_bytes()));
+            let range = self
+                .entries_from(prefix.as_bytes())
+                .take_while(|(key, _)| crate::bytes::starts_with(key, prefix.as_bytes()));
             range.for_each(|(key, entry)| add(key, entry, 0));
         }
         keep_best(&mut found);

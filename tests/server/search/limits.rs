@@ -127,8 +127,54 @@ fn search_synonyms_count_for_the_limits_of_explain() {
 fn search_highlighting_stops_at_the_output_buffer_limit() {
     let (server, client) = &mut start("", &format!("x{}", " ".repeat(200_000)));
     assert_eq!(client.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0"]), status("OK"));
-    let names: String = (0..4000).map(|n| format!(" t AS t{n}")).collect();
-    client.send(&format!("FT.SEARCH i x HIGHLIGHT RETURN 12000{names}").split(' ').collect::<Vec<_>>());
+    let names: String = (0..2000).map(|n| format!(" t AS t{n}")).collect();
+    client.send(&format!("FT.SEARCH i x HIGHLIGHT RETURN 6000{names}").split(' ').collect::<Vec<_>>());
     client.read_until_closed();
     assert_eq!(server.client().info("client_output_buffer_limit_disconnections"), "1");
+}
+
+#[test]
+fn search_refuses_long_tags_and_separators_before_it_writes_them() {
+    let (server, client) = &mut start("", &"x 1 2 3 4 5 6 7 8 9 ".repeat(100));
+    let (before, long) = (kilobytes(server, "VmHWM"), "-".repeat(1 << 20));
+    for options in [format!("HIGHLIGHT TAGS {long} >"), format!("SUMMARIZE FRAGS 100 SEPARATOR {long}")] {
+        let reply = run(client, "FT.SEARCH", "x", &options);
+        assert!(reply.text().starts_with("HIGHLIGHT and SUMMARIZE add more than 64 MiB"), "{reply:?}");
+    }
+    assert!(kilobytes(server, "VmHWM") < before + (32 << 10));
+}
+
+#[test]
+fn search_memory_follows_maxmemory_and_a_full_server_still_answers() {
+    let (server, client) = &mut start("", "x");
+    let words = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
+    let mut call = |text: &str| client.call(&words(text).iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(call("FT.ALTER i SCHEMA ADD v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"), status("OK"));
+    for n in 0..40 {
+        assert_eq!(call(&format!("HSET d{n} t y v abcd other {}", "-".repeat(10_000))), Reply::Int(3));
+    }
+    assert_eq!(call("CONFIG SET maxmemory 1"), status("OK"));
+    let (before, long) = (kilobytes(server, "VmHWM"), "-".repeat(1 << 20));
+    let doubled = |times| format!("APPLY 'x' AS s{}", " APPLY format('%s%s',@s,@s) AS s".repeat(times));
+    let repeats: String = (0..100).map(|n| format!(" other AS o{n}")).collect();
+    for request in [
+        format!("FT.AGGREGATE i y {}", doubled(20)),
+        format!("FT.AGGREGATE i y {} LIMIT 0 1", doubled(24)),
+        format!("FT.AGGREGATE i y LOAD 1 __key {} GROUPBY 2 @__key @s", doubled(20)),
+        format!("FT.HYBRID i SEARCH y VSIM @v $v {} LIMIT 0 20 PARAMS 2 v abcd", doubled(21)),
+        format!("FT.SEARCH i y LIMIT 0 40 HIGHLIGHT TAGS {long} >"),
+        format!("FT.SEARCH i y LIMIT 0 40 RETURN 3 t AS {long}"),
+        format!("FT.SEARCH i y LIMIT 0 40 RETURN 300{repeats}"),
+    ] {
+        let reply = call(&request);
+        assert!(matches!(&reply, Reply::Error(_)) && reply.text().contains("more than 16 MiB"), "{}", &request[..40]);
+    }
+    assert!(kilobytes(server, "VmHWM") < before + (96 << 10));
+    assert_eq!(call("FT.AGGREGATE i y LOAD *").list().len(), 41);
+    assert_eq!(call("FT.SEARCH i y LIMIT 0 40 HIGHLIGHT RETURN 2 t other").list().len(), 81);
+
+    // Each cursor holds 12 MiB.
+    let cursor = format!("FT.AGGREGATE i y LOAD 1 __key {} SORTBY 1 @__key MAX 12 WITHCURSOR COUNT 1", doubled(19));
+    (0..2).for_each(|_| assert_eq!(call(&cursor).list().len(), 2));
+    assert_eq!(call(&cursor), error("Too many open cursors: the limit is 4096 cursors or 32 MiB"));
 }

@@ -22,10 +22,10 @@ use super::sort::TopRows;
 use super::source::{FetchedMatches, LiveMatches, Loader, SavedMatches};
 use super::{Row, Value, row_memory};
 use crate::context::Context;
-use crate::search::INDEXED_DB;
 use crate::search::cluster::{Portion, QueryTask, SpreadIndex};
 use crate::search::deadline::{Deadline, TIMEOUT};
 use crate::search::query::{QueryOptions, TRUNCATED};
+use crate::search::{INDEXED_DB, memory};
 use crate::shards::MALFORMED;
 
 /// What a master contributes to an aggregation.
@@ -133,7 +133,7 @@ pub(super) fn answer(
         total: matches.docs.len() as usize,
         ..Partial::default()
     };
-    let (meter, loads) = (&mut Meter::new(deadline), plan.loads.clone());
+    let (meter, loads) = (&mut Meter::new(deadline, options.max_memory), plan.loads.clone());
     let loader = Loader::new((&loads, plan.width), &index.definition, ks.db(INDEXED_DB), options.dialect, call.now);
     let mut documents = LiveMatches::new(matches, loader, &plan, meter)?;
     match split {
@@ -239,7 +239,8 @@ impl Fetch {
         }
         let (db, definition) = (context.ks.db(INDEXED_DB), &index.definition);
         let loader = Loader::new((&self.loads, self.width), definition, db, self.dialect, call.now);
-        let (meter, mut rows) = (&mut Meter::new(Deadline::after_ms(context.env.clock, self.timeout_ms)), Vec::new());
+        let deadline = Deadline::after_ms(context.env.clock, self.timeout_ms);
+        let (meter, mut rows) = (&mut Meter::new(deadline, memory::query_limit(context.ks)), Vec::new());
         for key in self.keys.iter().filter(|key| scope.contains(key) && definition.covers(key)) {
             rows.extend(loader.row(Row::new(), (key, None), |_| Value::Missing, meter)?.map(|row| (key.clone(), row)));
         }

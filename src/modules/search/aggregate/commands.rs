@@ -25,7 +25,7 @@ use crate::search::deadline::Deadline;
 use crate::search::index::Index;
 use crate::search::query::{self, Matches, QueryOptions, TRUNCATED};
 use crate::search::schema::Definition;
-use crate::search::{INDEXED_DB, settings};
+use crate::search::{INDEXED_DB, memory, settings};
 
 /// The rows per reply of a cursor without COUNT.
 const DEFAULT_CURSOR_COUNT: usize = 1000;
@@ -145,7 +145,7 @@ pub(crate) fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>, profile:
     let (definition, warning) = (&index.definition, matches.is_truncated.then_some(TRUNCATED));
     profile.end_stage("Index", matches.docs.len());
 
-    let (meter, loads) = (&mut Meter::new(deadline), plan.loads.clone());
+    let (meter, loads) = (&mut Meter::new(deadline, options.max_memory), plan.loads.clone());
     let loader = Loader::new((&loads, plan.width), definition, ks.db(INDEXED_DB), options.dialect, call.now);
     let mut documents = LiveMatches::new(matches, loader, &plan, meter)?;
     meter.check_timeout()?;
@@ -167,7 +167,7 @@ pub(crate) fn aggregate(context: &mut Context<'_>, call: &mut Call<'_>, profile:
     }
 
     // The first batch may have used up the time. That must shorten the batch, but not prevent the cursor.
-    let meter = &mut Meter::new(Deadline::after_ms(clock, options.timeout_ms));
+    let meter = &mut Meter::new(Deadline::after_ms(clock, options.timeout_ms), options.max_memory);
     let matches = if pipeline.reads_documents() { documents.save(meter)? } else { SavedMatches::default() };
     let state = Aggregation { pipeline, matches, count, dialect: options.dialect, timeout_ms: options.timeout_ms };
     open_cursor(context, call, state, cursor, &batch)
@@ -180,7 +180,7 @@ fn aggregate_over_cluster(
     (request, options): (&Request<'_>, &QueryOptions<'_>),
     profile: &mut Profile,
 ) -> CmdResult {
-    let meter = &mut Meter::new(Deadline::after_ms(context.env.clock, options.timeout_ms));
+    let meter = &mut Meter::new(Deadline::after_ms(context.env.clock, options.timeout_ms), options.max_memory);
     let (pipeline, matches) = cluster::start(context, call, index, (request, options), meter)?;
     let count = request.cursor.map_or(usize::MAX, |cursor| cursor.count.unwrap_or(DEFAULT_CURSOR_COUNT));
     let mut state = Aggregation { pipeline, matches, count, dialect: options.dialect, timeout_ms: options.timeout_ms };
@@ -220,6 +220,7 @@ fn cursor_limits(ks: &Keyspace, options: CursorOptions) -> CursorLimits {
     let longest = configured::integer(ks, &settings::CURSOR_MAX_IDLE);
     CursorLimits {
         per_index: configured::integer(ks, &settings::INDEX_CURSOR_LIMIT) as usize,
+        total_memory: 2 * memory::query_limit(ks),
         max_idle_ms: options.max_idle_ms.map_or(longest, |requested| requested.min(longest as usize) as u32),
     }
 }
@@ -299,7 +300,8 @@ fn read_cursor(
     let state = context.search.cursors.resume(index, id, call.now).ok_or_else(|| not_found(id))?;
     let (loads, width) = (state.pipeline.plan.loads.clone(), state.pipeline.plan.width);
     let loader = Loader::new((&loads, width), definition, context.ks.db(INDEXED_DB), state.dialect, call.now);
-    let meter = &mut Meter::new(Deadline::after_ms(context.env.clock, state.timeout_ms));
+    let meter =
+        &mut Meter::new(Deadline::after_ms(context.env.clock, state.timeout_ms), memory::query_limit(context.ks));
     let batch = match fetched {
         Some(fetched) => state.read_fetched(fetched, meter),
         None => state.pipeline.read(state.count, &mut (&mut state.matches, loader), meter),

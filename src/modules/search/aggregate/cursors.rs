@@ -11,13 +11,13 @@ use redstart_store::call::CmdError;
 
 /// The most cursors of all indexes together.
 const MAX_CURSORS: usize = 4096;
-/// The most bytes of all cursors together.
-const MAX_MEMORY: usize = 1 << 30;
 
 /// The limits of a new cursor, which come from the configuration and the request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CursorLimits {
     pub per_index: usize,
+    /// The most bytes of all cursors together.
+    pub total_memory: usize,
     pub max_idle_ms: u32,
 }
 
@@ -60,7 +60,7 @@ impl<T> Cursors<T> {
         &mut self,
         index: &[u8],
         (state, memory): (T, usize),
-        CursorLimits { per_index, max_idle_ms }: CursorLimits,
+        CursorLimits { per_index, total_memory, max_idle_ms }: CursorLimits,
         now: Millis,
         mut new_id: impl FnMut() -> u64,
     ) -> Result<(u64, &T), CmdError> {
@@ -68,8 +68,8 @@ impl<T> Cursors<T> {
         if self.count(index) >= per_index {
             return Err(CmdError::text(format!("INDEX_CURSOR_LIMIT of {per_index} has been reached for an index")));
         }
-        if self.open.len() >= MAX_CURSORS || self.memory + memory > MAX_MEMORY {
-            let limits = format!("{MAX_CURSORS} cursors or {} MiB", MAX_MEMORY >> 20);
+        if self.open.len() >= MAX_CURSORS || self.memory + memory > total_memory {
+            let limits = format!("{MAX_CURSORS} cursors or {} MiB", total_memory >> 20);
             return Err(CmdError::text(format!("Too many open cursors: the limit is {limits}")));
         }
         let mut id = 0;
@@ -131,7 +131,8 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: CursorLimits = CursorLimits { per_index: 3, max_idle_ms: 100 };
+    const MAX_MEMORY: usize = 1 << 30;
+    const LIMITS: CursorLimits = CursorLimits { per_index: 3, total_memory: MAX_MEMORY, max_idle_ms: 100 };
 
     #[test]
     fn cursor_expires_unless_it_is_read() {

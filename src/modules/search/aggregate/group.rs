@@ -65,6 +65,10 @@ impl<'a> Groups<'a> {
     }
 
     fn find_or_create(&mut self, row: &[Value], meter: &mut Meter) -> Result<usize, CmdError> {
+        // GROUPBY 0 has one group. Looking up its empty identity would be slow: see `crate::bytes`.
+        if self.grouping.keys.is_empty() && !self.groups.is_empty() {
+            return Ok(0);
+        }
         let key = self.grouping.keys.iter().zip(&self.choices).map(|(slot, choice)| {
             row[*slot].elements().get(*choice).filter(|value| !value.is_absent()).unwrap_or(&Value::Null)
         });

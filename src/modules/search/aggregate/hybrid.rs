@@ -93,7 +93,7 @@ fn hybrid(context: &mut Context<'_>, call: &mut Call<'_>) -> CmdResult {
         return Err(TIMEOUT);
     }
 
-    let meter = &mut Meter::new(deadline);
+    let meter = &mut Meter::new(deadline, options.max_memory);
     let mut fused = Fused::new(ks, &index.definition, &request, Rankings { text, vector }, meter)?;
     fused.warnings.extend(warnings);
     let layout = (&fused.plan.loads[..], fused.plan.width);

@@ -7,6 +7,7 @@ use redstart_store::call::CmdError;
 
 use crate::search::deadline::Deadline;
 pub(super) use crate::search::deadline::{TIMEOUT, TIMEOUT_MESSAGE};
+use crate::search::memory;
 
 /// The longest expression in bytes, including the values of its parameters.
 pub(super) const MAX_EXPRESSION_LEN: usize = 64 << 10;
@@ -18,8 +19,6 @@ pub(super) const MAX_STEPS: usize = 256;
 pub(super) const MAX_PROPERTIES: usize = 4096;
 /// The most bytes that all expressions together may produce for one row.
 pub(super) const MAX_COMPUTED_BYTES: usize = 64 << 20;
-/// The most bytes of rows and groups that a request may hold at a time.
-pub(super) const MAX_MEMORY: usize = 512 << 20;
 /// The largest size of a RANDOM_SAMPLE.
 pub(super) const MAX_SAMPLE: usize = 1000;
 
@@ -45,20 +44,16 @@ pub struct Meter {
 }
 
 impl Default for Meter {
-    /// Returns a meter without a time limit.
+    /// Returns a meter without a time limit, whose memory limit is the same on every server.
     fn default() -> Meter {
-        Meter::new(Deadline::NEVER)
+        Meter::new(Deadline::NEVER, memory::MAX_BYTES)
     }
 }
 
 impl Meter {
-    pub(super) fn new(deadline: Deadline) -> Meter {
-        Meter { deadline, work: 0, computed: 0, held: 0, max_held: MAX_MEMORY }
-    }
-
-    #[cfg(test)]
-    pub(super) fn with_memory(self, max_held: usize) -> Meter {
-        Meter { max_held, ..self }
+    /// `max_held` is the most bytes of rows and groups that the command may hold at a time.
+    pub(super) fn new(deadline: Deadline, max_held: usize) -> Meter {
+        Meter { deadline, work: 0, computed: 0, held: 0, max_held }
     }
 
     /// Returns true if the deadline had passed when the clock was last read. Callers check this between rows.
@@ -91,8 +86,9 @@ impl Meter {
     /// Records bytes that an expression produces.
     pub(super) fn compute(&mut self, bytes: usize) -> Result<(), CmdError> {
         self.computed = self.computed.saturating_add(bytes);
-        if self.computed > MAX_COMPUTED_BYTES {
-            let limit = MAX_COMPUTED_BYTES >> 20;
+        let max_computed = MAX_COMPUTED_BYTES.min(self.max_held);
+        if self.computed > max_computed {
+            let limit = max_computed >> 20;
             return Err(CmdError::text(format!("Expressions produce more than {limit} MiB for one row")));
         }
         self.work(bytes)

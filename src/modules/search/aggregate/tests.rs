@@ -66,7 +66,7 @@ impl Documents for Numbers {
 
 /// Returns a meter whose deadline has passed when it first reads the clock.
 fn late_meter() -> Meter {
-    Meter::new(Deadline::after_ms(|| u64::MAX, 1))
+    Meter::new(Deadline::after_ms(|| u64::MAX, 1), crate::search::memory::MAX_BYTES)
 }
 
 pub(super) fn render(value: &Value) -> String {
@@ -182,7 +182,7 @@ fn aggregate_errors_name_the_cause() {
 
 #[test]
 fn aggregate_memory_is_limited_and_sortby_keeps_only_the_top_rows() {
-    let run = |options| run_with(options, 5000, Meter::default().with_memory(4096));
+    let run = |options| run_with(options, 5000, Meter::new(Deadline::NEVER, 4096));
     assert_eq!(run("SORTBY 2 @n DESC MAX 2"), "4999, 4998");
     assert_eq!(run("GROUPBY 1 @t REDUCE FIRST_VALUE 4 @n BY @n DESC"), "odd 4999, even 4998");
     for options in

@@ -128,7 +128,7 @@ impl Value {
         };
         match (self, other) {
             (Value::Number(a), Value::Number(b)) => a.partial_cmp(b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan())),
-            (Value::String(a), Value::String(b)) => a.cmp(b),
+            (Value::String(a), Value::String(b)) => crate::bytes::compare(a, b),
             (Value::Array(a), Value::Array(b)) => {
                 let difference = a.iter().zip(b).map(|(a, b)| a.sort_order(b)).find(|order| order.is_ne());
                 difference.unwrap_or(a.len().cmp(&b.len()))

@@ -6,6 +6,7 @@
 //!
 //! Counterpart in C Redis: `aggregate_exec.c` of RediSearch.
 
+mod allowance;
 mod cluster;
 mod highlight;
 mod options;
@@ -21,6 +22,7 @@ use redstart_store::call::{Call, CmdError, CmdResult};
 use redstart_store::command::spec::*;
 use redstart_store::keyspace::{Db, Keyspace};
 
+use self::allowance::Allowance;
 use self::highlight::Highlighter;
 use self::options::Request;
 use super::{Profile, SPEC};
@@ -124,7 +126,8 @@ pub(super) fn search(context: &mut Context<'_>, call: &mut Call<'_>, profile: &m
         false => results.matches.is_truncated.then_some(TRUNCATED),
     };
     let page = hits.get(request.offset..).unwrap_or_default();
-    request.write_reply(total, page, warning, call.reply, |hit, reply| results.write_hit(hit, reply));
+    let allowance = &mut Allowance::new(&request);
+    request.write_reply(total, page, warning, call.reply, |hit, reply| results.write_hit(hit, allowance, reply))?;
     profile.end_stage("Loader", page.len() as u64);
     Ok(())
 }

@@ -300,7 +300,7 @@ impl Dictionary {
 
     /// Iterates in byte order over the terms that start with `prefix`.
     pub(crate) fn with_prefix<'a>(&'a self, prefix: &[u8]) -> impl Iterator<Item = (&'a [u8], TermId)> {
-        self.terms_from(prefix).take_while(move |(text, _)| text.starts_with(prefix))
+        self.terms_from(prefix).take_while(move |(text, _)| crate::bytes::starts_with(text, prefix))
     }
 
     /// Records that `doc` contains `text`, which may be known already. Returns the id of the term.

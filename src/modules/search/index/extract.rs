@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 use redstart_base::float;
 use redstart_base::hash::HashSeed;
 
-use super::record::{Location, Record, Role, SortString, Statistics};
+use super::record::{self, Location, Record, Role, SortString, Statistics};
 use crate::json::{Budget, Json, JsonRef};
 use crate::search::chinese;
 use crate::search::document::{Document, FieldPath, bytes_of};
@@ -31,6 +31,8 @@ const TOO_MANY_VALUES: &str = "The document has too many values to index";
 /// fields are also used for grouping, which needs the whole value.
 const SORTED_TEXT_BYTES: usize = 16;
 const SORTED_TAG_BYTES: usize = 48;
+/// A smaller value is converted again at each write, so that its record needs no fingerprint for it.
+const MIN_FINGERPRINTED_BYTES: usize = 256;
 
 /// Secret, so that a client cannot choose two texts with the same fingerprint. Fingerprints are never saved.
 static FINGERPRINT_SEED: LazyLock<HashSeed> = LazyLock::new(|| HashSeed::new(RandomState::new().hash_one(0)));
@@ -43,7 +45,7 @@ pub(super) enum Values {
     Missing,
     /// The document has the field, but nothing is indexed for it.
     Ignored,
-    /// The field has the terms that the previous record lists.
+    /// The field has the values that the previous record lists.
     Unchanged,
     Terms(Terms),
     Numbers(Vec<f64>),
@@ -80,12 +82,14 @@ struct Extractor<'d> {
     /// The position of the previous word. Positions continue from one TEXT field to the next.
     position: u32,
     values: usize,
+    old: Option<&'d Record>,
     /// The previous record of the document, if it was built from the same text.
     same_text: Option<&'d Record>,
     summary: Vec<u8>,
 }
 
-/// Extracts the values of a document. Its text is analysed only if it differs from that of the record `old`.
+/// Extracts the values of a document. Its text and its other large values are converted only if they differ from
+/// those of the record `old`.
 pub(super) fn extract(
     definition: &Definition,
     document: Document<'_>,
@@ -98,12 +102,12 @@ pub(super) fn extract(
     let fingerprint = text_fingerprint(definition, document, language);
     let same_text = old.filter(|old| fingerprint.is_ok_and(|new| old.text_fingerprint() == Some(new)));
     let summary = fingerprint.unwrap_or(0).to_le_bytes().to_vec();
-    let mut extractor = Extractor { definition, language, position: 0, values: 0, same_text, summary };
+    let mut extractor = Extractor { definition, language, position: 0, values: 0, old, same_text, summary };
     let values = (0..definition.fields.len())
         .map(|field| extractor.field(field, document).map_err(|reason| Rejection { field, reason }))
         .collect::<Result<Vec<_>, _>>();
-    // The old record also counts stems, so it can exceed the limit although the text does not. Get the exact count.
-    if same_text.is_some() && extractor.values > MAX_VALUES {
+    // The count of unchanged values is too high, for example because it includes stems. Get the exact count.
+    if old.is_some() && extractor.values > MAX_VALUES {
         return extract(definition, document, None);
     }
     let values = values?;
@@ -163,7 +167,9 @@ impl Extractor<'_> {
         if field.has(FieldOptions::NO_INDEX) {
             return Ok(Values::Ignored);
         }
+        let is_unchanged = !field.is_text() && self.add_fingerprint(number, &source);
         let values = match field.kind {
+            _ if is_unchanged => Values::Unchanged,
             FieldKind::Text { .. } if self.same_text.is_some() => Values::Unchanged,
             FieldKind::Text { .. } => Values::Terms(self.words(field, &source.strings(false)?)),
             FieldKind::Tag { separator, is_case_sensitive } => {
@@ -178,6 +184,7 @@ impl Extractor<'_> {
             FieldKind::GeoShape { .. } => Values::Ignored,
         };
         self.values += match &values {
+            Values::Unchanged if is_unchanged => source.size() + 1,
             Values::Unchanged => self.same_text.map_or(0, |old| old.occurrences(number).len()),
             Values::Numbers(numbers) => numbers.len(),
             Values::Points(points) => points.len(),
@@ -185,6 +192,24 @@ impl Extractor<'_> {
             _ => 0,
         };
         if self.values > MAX_VALUES { Err(TOO_MANY_VALUES) } else { Ok(values) }
+    }
+
+    /// Records the hash of a large value. Returns true if the previous record has the same hash.
+    fn add_fingerprint(&mut self, number: usize, source: &Source<'_>) -> bool {
+        if source.size() < MIN_FINGERPRINTED_BYTES {
+            return false;
+        }
+        let mut fingerprint = 0;
+        let mut add = |block: &[u8]| {
+            let parts = [fingerprint, FINGERPRINT_SEED.hash(block)].map(u64::to_le_bytes);
+            fingerprint = FINGERPRINT_SEED.hash(parts.as_flattened());
+        };
+        match source {
+            Source::Bytes(bytes) => add(bytes),
+            Source::Json(matches) => matches.iter().for_each(|value| value.for_each_block(&mut add)),
+        }
+        record::write_fingerprint(number, fingerprint, &mut self.summary);
+        self.old.is_some_and(|old| old.fingerprint(number) == Some(fingerprint))
     }
 
     fn add_sort_string(&mut self, number: usize, field: &Field, source: &Source<'_>) {
@@ -317,6 +342,14 @@ impl<'a> Source<'a> {
         })
     }
 
+    /// Returns the bytes that the value takes in memory.
+    fn size(&self) -> usize {
+        match self {
+            Source::Bytes(bytes) => bytes.len(),
+            Source::Json(matches) => matches.iter().map(|value| value.size()).sum(),
+        }
+    }
+
     fn strings(&self, allows_booleans: bool) -> Result<Vec<&[u8]>, &'static str> {
         match self {
             Source::Bytes(bytes) => Ok(vec![bytes]),
@@ -337,16 +370,16 @@ impl<'a> Source<'a> {
         }
     }
 
-    fn vectors(self, spec: &VectorSpec) -> Result<Vec<Vector>, &'static str> {
+    fn vectors(&self, spec: &VectorSpec) -> Result<Vec<Vector>, &'static str> {
         const WRONG_LENGTH: &str = "Invalid vector length: it does not match the field";
         let space = super::vectors::space_of(spec);
         let matches = match self {
-            Source::Bytes(blob) => return Ok(vec![space.encode(&blob).ok_or(WRONG_LENGTH)?]),
+            Source::Bytes(blob) => return Ok(vec![space.encode(blob).ok_or(WRONG_LENGTH)?]),
             Source::Json(matches) => matches,
         };
-        let is_nested = matches!(scalars(&matches).next(), Some(Json::Array(_)));
+        let is_nested = matches!(scalars(matches).next(), Some(Json::Array(_)));
         let arrays: Vec<_> =
-            if is_nested { scalars(&matches).collect() } else { matches.iter().map(|value| value.get()).collect() };
+            if is_nested { scalars(matches).collect() } else { matches.iter().map(|value| value.get()).collect() };
         (arrays.into_iter().filter(|value| !matches!(value, Json::Null)))
             .map(|value| {
                 let Json::Array(array) = value else { return Err(wrong_type(value)) };

@@ -11,6 +11,7 @@
 mod bigrams;
 pub(super) mod dictionary;
 mod extract;
+mod lengths;
 pub(super) mod prefetch;
 pub(super) mod prefixes;
 pub(super) mod ranges;
@@ -21,12 +22,15 @@ mod slots;
 mod sorted;
 pub(super) mod vectors;
 
+use std::cell::OnceCell;
+
 use redstart_base::millis::Millis;
 use redstart_store::keyspace::{Db, EntryRef, ValueBuf};
 use roaring::RoaringBitmap;
 
 use self::dictionary::Dictionary;
 use self::extract::{Extracted, Rejection, Values};
+use self::lengths::DocsByLength;
 use self::ranges::{ExpiryQueue, RangeIndex, number_key};
 use self::record::Record;
 use self::scan::Scan;
@@ -38,6 +42,7 @@ use super::deadline::Deadline;
 use super::document::Document;
 use super::filter;
 use super::schema::{Definition, Field, FieldKind, FieldOptions};
+use crate::bytes;
 
 pub(crate) type DocId = u32;
 pub(crate) type DocsByKey<'a> = std::iter::Map<Items<'a, Abbreviated>, fn(Abbreviated) -> DocId>;
@@ -85,6 +90,7 @@ pub(crate) struct Index {
     /// The number of bytes that all prefixes have in common. `key_order` abbreviates the rest of each key.
     shared_bytes: usize,
     docs: RoaringBitmap,
+    by_length: OnceCell<DocsByLength>,
     slots: Option<DocSlots>,
     key_expiry: ExpiryQueue,
     /// For each hash, the time at which the next of its fields expires.
@@ -144,7 +150,7 @@ impl FieldIndex {
             (FieldContents::Numbers(ranges), values) => {
                 let numbers = if let Values::Numbers(numbers) = values { numbers } else { Vec::new() };
                 out.extend(numbers.iter().flat_map(|value| value.to_le_bytes()));
-                if out[start..] != *old.field_bytes(number) {
+                if !bytes::equal(&out[start..], old.field_bytes(number)) {
                     old.numbers(number).for_each(|value| ranges.remove(number_key(value), doc));
                     numbers.into_iter().for_each(|value| ranges.insert(number_key(value), doc));
                 }
@@ -154,7 +160,7 @@ impl FieldIndex {
                 out.extend(
                     points.iter().flat_map(|point| [point.longitude, point.latitude]).flat_map(f64::to_le_bytes),
                 );
-                if out[start..] != *old.field_bytes(number) {
+                if !bytes::equal(&out[start..], old.field_bytes(number)) {
                     old.points(number).for_each(|point| ranges.remove(point.key(), doc));
                     points.into_iter().for_each(|point| ranges.insert(point.key(), doc));
                 }
@@ -180,6 +186,7 @@ impl Index {
             by_key: SortedList::default(),
             key_order: SortedList::default(),
             docs: RoaringBitmap::new(),
+            by_length: OnceCell::new(),
             slots: None,
             key_expiry: ExpiryQueue::default(),
             field_expiry: ExpiryQueue::default(),
@@ -295,6 +302,9 @@ impl Index {
         self.by_key.remove(at);
         self.key_order.remove(self.position_in_key_order(key));
         self.docs.remove(doc);
+        if let Some(by_length) = self.by_length.get_mut() {
+            by_length.remove(0, doc);
+        }
         self.record_bytes -= self.records.remove(doc).memory();
     }
 
@@ -333,7 +343,8 @@ impl Index {
     /// Replaces the indexed values of a document.
     fn store(&mut self, doc: DocId, Extracted { values, statistics, summary }: Extracted) {
         let old = &self.records[doc];
-        let (mut data, mut ends) = (old.key().to_vec(), vec![old.key().len() as u32]);
+        let (mut data, mut ends) = (Vec::with_capacity(old.memory()), vec![old.key().len() as u32]);
+        data.extend_from_slice(old.key());
         for (number, (field, values)) in self.fields.iter_mut().zip(values).enumerate() {
             if matches!(values, Values::Missing) && self.definition.fields[number].has(FieldOptions::INDEX_MISSING) {
                 field.missing.insert(doc);
@@ -346,6 +357,12 @@ impl Index {
         data.extend(summary);
         let new = Record::new(statistics, &ends, &data);
         self.total_length = self.total_length + u64::from(statistics.length) - u64::from(old.statistics().length);
+        if let Some(by_length) = self.by_length.get_mut() {
+            if statistics.length != old.statistics().length {
+                by_length.remove(old.statistics().length, doc);
+            }
+            by_length.insert(statistics.length, doc);
+        }
         self.record_bytes = self.record_bytes + new.memory() - old.memory();
         self.records[doc] = new;
     }
@@ -392,7 +409,7 @@ impl Index {
     /// Indexes existing keys until the scan is complete or the deadline has passed.
     pub(super) fn continue_scan(&mut self, db: &Db, deadline: &mut Deadline) {
         let (Some(scan), prefixes) = (self.scan.take(), self.definition.prefixes.clone()) else { return };
-        let is_covered = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix));
+        let is_covered = |key: &[u8]| prefixes.iter().any(|prefix| bytes::starts_with(key, prefix));
         self.scan = scan.advance(db, deadline, is_covered, |key| self.on_scanned(db, key));
     }
 

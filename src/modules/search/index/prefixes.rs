@@ -7,7 +7,11 @@ use std::ops::Bound;
 
 /// Maps each key prefix to the names of its indexes.
 #[derive(Debug, Default)]
-pub(crate) struct Prefixes(BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>);
+pub(crate) struct Prefixes {
+    by_prefix: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>,
+    /// The indexes with the empty prefix. As a key of the map, it would slow every lookup: see `crate::bytes`.
+    of_all_keys: BTreeSet<Vec<u8>>,
+}
 
 impl Prefixes {
     pub(crate) fn add(&mut self, name: &[u8], prefixes: &[Vec<u8>]) {
@@ -16,14 +20,17 @@ impl Prefixes {
         prefixes.sort_unstable();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         for prefix in prefixes {
-            self.0.entry(prefix).or_default().insert(name.to_vec());
+            let names =
+                if prefix.is_empty() { &mut self.of_all_keys } else { self.by_prefix.entry(prefix).or_default() };
+            names.insert(name.to_vec());
         }
     }
 
     pub(crate) fn remove(&mut self, name: &[u8], prefixes: &[Vec<u8>]) {
+        self.of_all_keys.remove(name);
         for prefix in prefixes {
-            if self.0.get_mut(prefix).is_some_and(|names| names.remove(name) && names.is_empty()) {
-                self.0.remove(prefix);
+            if self.by_prefix.get_mut(prefix).is_some_and(|names| names.remove(name) && names.is_empty()) {
+                self.by_prefix.remove(prefix);
             }
         }
     }
@@ -37,7 +44,8 @@ impl Prefixes {
         let mut rest = Some(key);
         let next_prefix = move || loop {
             let start = rest?;
-            let (entry, names) = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(start))).next_back()?;
+            let (entry, names) =
+                self.by_prefix.range::<[u8], _>((Bound::Unbounded, Bound::Included(start))).next_back()?;
             let common = entry.iter().zip(start).take_while(|(a, b)| a == b).count();
             if common == entry.len() {
                 rest = common.checked_sub(1).map(|len| &start[..len]);
@@ -45,7 +53,7 @@ impl Prefixes {
             }
             rest = Some(&start[..common]);
         };
-        std::iter::from_fn(next_prefix).flatten()
+        std::iter::from_fn(next_prefix).flatten().chain(&self.of_all_keys)
     }
 }
 
@@ -75,6 +83,6 @@ mod tests {
             assert_eq!(found, covering.map(|(name, _)| name).collect::<Vec<_>>());
         }
         model.iter().for_each(|(name, list)| prefixes.remove(name, list));
-        assert!(prefixes.0.is_empty());
+        assert!(prefixes.by_prefix.is_empty() && prefixes.of_all_keys.is_empty());
     }
 }

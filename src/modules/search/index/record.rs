@@ -16,6 +16,7 @@
 //! GEO          (longitude, latitude)...   8 + 8 bytes
 //! VECTOR       (node id, fingerprint)...  4 + 8 bytes
 //! summary      fingerprint of the text (8 bytes), then (field, flags and length, bytes)... for the sort strings
+//!              and for the fingerprints of other large values
 //! ```
 
 use redstart_store::ds::table::prefetch;
@@ -134,10 +135,22 @@ impl SortString<'_> {
 
     pub(super) fn write(self, field: usize, summary: &mut Vec<u8>) {
         let flags = u8::from(self.is_complete) * Self::COMPLETE + u8::from(self.is_verbatim) * Self::VERBATIM;
-        summary.extend((field as u16).to_le_bytes());
-        summary.push(flags | self.bytes.len() as u8);
-        summary.extend_from_slice(self.bytes);
+        write_entry(field, flags, self.bytes, summary);
     }
+}
+
+/// Added to the position of a field in the summary, marks the entry as a fingerprint.
+const FINGERPRINT_ENTRY: usize = 0x8000;
+
+/// Appends the hash of the value of a field that is not TEXT.
+pub(super) fn write_fingerprint(field: usize, fingerprint: u64, summary: &mut Vec<u8>) {
+    write_entry(FINGERPRINT_ENTRY + field, 0, &fingerprint.to_le_bytes(), summary);
+}
+
+fn write_entry(id: usize, flags: u8, bytes: &[u8], summary: &mut Vec<u8>) {
+    summary.extend((id as u16).to_le_bytes());
+    summary.push(flags | bytes.len() as u8);
+    summary.extend_from_slice(bytes);
 }
 
 #[derive(Debug)]
@@ -211,14 +224,25 @@ impl Record {
     /// Returns the sort string of a SORTABLE field of the type TEXT or TAG, if its value is a string.
     #[inline]
     pub(crate) fn sort_string(&self, field: usize) -> Option<SortString<'_>> {
+        let (flags, bytes) = self.entry(field)?;
+        let has = |flag: u8| flags & flag != 0;
+        Some(SortString { bytes, is_complete: has(SortString::COMPLETE), is_verbatim: has(SortString::VERBATIM) })
+    }
+
+    /// Returns what [`write_fingerprint`] has stored for a field.
+    pub(super) fn fingerprint(&self, field: usize) -> Option<u64> {
+        self.entry(FINGERPRINT_ENTRY + field)?.1.first_chunk().copied().map(u64::from_le_bytes)
+    }
+
+    /// Returns the flags and the bytes of an entry of the summary.
+    #[inline]
+    fn entry(&self, id: usize) -> Option<(u8, &[u8])> {
         let mut rest = self.summary()?.1;
         loop {
             let (&[low, high, flags], after) = rest.split_first_chunk()?;
             let (bytes, after) = after.split_at(usize::from(flags % SortString::COMPLETE));
-            if usize::from(u16::from_le_bytes([low, high])) == field {
-                let has = |flag: u8| flags & flag != 0;
-                let (is_complete, is_verbatim) = (has(SortString::COMPLETE), has(SortString::VERBATIM));
-                return Some(SortString { bytes, is_complete, is_verbatim });
+            if usize::from(u16::from_le_bytes([low, high])) == id {
+                return Some((flags, bytes));
             }
             rest = after;
         }

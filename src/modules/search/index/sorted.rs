@@ -9,6 +9,8 @@
 
 use redstart_store::ds::table::prefetch;
 
+use crate::bytes;
+
 const MAX_CHUNK: usize = 512;
 /// The number of items by which the capacity of a large chunk grows.
 const GROWTH: usize = 32;
@@ -139,10 +141,13 @@ impl SortedList<Abbreviated> {
     pub(super) fn search<'a>(&self, text: &[u8], text_of: impl Fn(u32) -> &'a [u8]) -> (Position, Option<u32>) {
         let start = Abbreviated::new(text, 0).start;
         let at = self.lower_bound(|item| match item.start == start {
-            true => text_of(item.id) < text,
+            true => bytes::compare(text_of(item.id), text).is_lt(),
             false => u64::from_be_bytes(item.start) < u64::from_be_bytes(start),
         });
-        (at, self.get(at).filter(|item| item.start == start && text_of(item.id) == text).map(|item| item.id))
+        (
+            at,
+            self.get(at).filter(|item| item.start == start && bytes::equal(text_of(item.id), text)).map(|item| item.id),
+        )
     }
 }
 

@@ -24,7 +24,9 @@ pub(super) struct Matcher<'a> {
 #[inline]
 pub(super) fn has_value(operator: &Operator<'_>, record: &Record) -> bool {
     match operator {
-        Operator::Numeric(number, _, keys) => record.numbers(*number).any(|value| keys.contains(&number_key(value))),
+        Operator::Numeric(number, _, keys) => record.numbers(*number).map(number_key).any(|key| {
+            keys.get(keys.partition_point(|keys| *keys.end() < key)).is_some_and(|keys| *keys.start() <= key)
+        }),
         Operator::Geo(number, _, circle) => record.points(*number).any(|point| circle.contains(point)),
         _ => false,
     }

@@ -270,7 +270,14 @@ impl<'a> Matches<'a> {
     pub(crate) fn rank_equally(&self) -> bool {
         let Definition { score_field, fields, .. } = &self.index.definition;
         let has_equal_statistics = score_field.is_none() && !fields.iter().any(Field::is_text);
-        has_equal_statistics && self.distances.is_empty() && self.plan.is_uniform()
+        let has_no_score = self.scoring.scorer.is_standard_bm25() && self.plan.is_filter();
+        self.distances.is_empty() && (has_no_score || has_equal_statistics && self.plan.is_uniform())
+    }
+
+    /// Returns true if the score of a match is a monotonic function of the document's length, and it has no distance.
+    pub(crate) fn rank_by_length(&self) -> bool {
+        let has_equal_weights = self.index.definition.score_field.is_none() && self.plan.is_uniform();
+        has_equal_weights && self.scoring.scorer.is_standard_bm25() && self.distances.is_empty()
     }
 
     fn find_highest_score(&mut self, deadline: &mut Deadline) -> f64 {

@@ -14,8 +14,8 @@ use crate::configured;
 use crate::search::args::{ArgCursor, find_keyword, shown, unsupported};
 use crate::search::geo::Circle;
 use crate::search::schema::{Definition, FieldKind};
-use crate::search::settings;
 use crate::search::text::Language;
+use crate::search::{memory, settings};
 
 const MAX_DIALECT: usize = 4;
 
@@ -32,6 +32,8 @@ pub(crate) struct QueryOptions<'a> {
     pub scorer: Scorer,
     /// The time limit in milliseconds, or 0 for none.
     pub timeout_ms: u64,
+    /// The most bytes that the query may hold.
+    pub max_memory: usize,
     /// True if a query that runs out of time is an error, and false if it returns what it has found.
     pub fails_on_timeout: bool,
     /// True for the queries within FT.HYBRID. As in RediSearch, they have no vector clauses, and tags add no score.
@@ -58,6 +60,7 @@ impl<'a> QueryOptions<'a> {
             dialect: configured::integer(ks, &settings::DEFAULT_DIALECT),
             scorer: Scorer::Bm25Standard,
             timeout_ms: configured::integer(ks, &settings::TIMEOUT).into(),
+            max_memory: memory::query_limit(ks),
             fails_on_timeout: configured::text(ks, &settings::ON_TIMEOUT) == "fail",
             is_hybrid: false,
             filters: Vec::new(),

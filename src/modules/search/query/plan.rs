@@ -8,6 +8,7 @@
 //!
 //! Counterpart in C Redis: the iterators in `index.c` of RediSearch.
 
+use std::collections::BTreeMap;
 use std::ops::{Bound, RangeInclusive};
 
 use redstart_store::call::CmdError;
@@ -102,7 +103,8 @@ pub(super) struct Plan<'a> {
 pub(super) enum Operator<'a> {
     All,
     Terms(TermSet<'a>),
-    Numeric(usize, &'a RangeIndex, RangeInclusive<u64>),
+    /// Ranges of keys, which are sorted and do not overlap.
+    Numeric(usize, &'a RangeIndex, Vec<RangeInclusive<u64>>),
     Geo(usize, &'a RangeIndex, Circle),
     /// The documents that lack a field.
     Missing(&'a RoaringBitmap),
@@ -125,6 +127,39 @@ fn key_range((low, high): NumberRange) -> RangeInclusive<u64> {
     key(low, 1, 0)..=key(high, -1, u64::MAX)
 }
 
+/// Returns the union of `plans`, with one operand for all numeric ranges of a field. Testing a document then takes one
+/// binary search, and not one step per range. The ranges must not add to the score.
+fn union_with_merged_ranges(plans: Vec<Plan<'_>>) -> Operator<'_> {
+    let (mut operands, mut by_field) = (Vec::new(), BTreeMap::new());
+    for plan in plans {
+        if let Operator::Numeric(number, ranges, keys) = plan.operator {
+            let (_, all_keys, estimate) =
+                by_field.entry(number).or_insert((ranges, Vec::<RangeInclusive<u64>>::new(), 0));
+            all_keys.extend(keys.into_iter().filter(|keys| !keys.is_empty()));
+            *estimate += plan.estimate;
+        } else {
+            operands.push(plan);
+        }
+    }
+    let has_one_operand = operands.is_empty() && by_field.len() == 1;
+    for (number, (ranges, mut keys, estimate)) in by_field {
+        keys.sort_unstable_by_key(|keys| *keys.start());
+        keys.dedup_by(|next, kept| {
+            let overlaps = next.start() <= kept.end();
+            if overlaps {
+                *kept = *kept.start()..=*kept.end().max(next.end());
+            }
+            overlaps
+        });
+        let operator = Operator::Numeric(number, ranges, keys);
+        if has_one_operand {
+            return operator;
+        }
+        operands.push(Plan { operator, weight: 1.0, estimate });
+    }
+    Operator::Or(operands)
+}
+
 pub(super) struct Planner<'a, 'q> {
     pub resolver: Resolver<'a, 'q>,
     pub needs_scores: bool,
@@ -137,7 +172,10 @@ impl<'a> Planner<'a, '_> {
     pub(super) fn plan(&mut self, node: &Node) -> Result<Plan<'a>, CmdError> {
         let operator = match &node.kind {
             Kind::And(nodes, proximity) => Operator::And(self.plan_all(nodes)?, *proximity),
-            Kind::Or(nodes) => Operator::Or(self.plan_all(nodes)?),
+            Kind::Or(nodes) if self.needs_scores && self.resolver.options.scorer.counts_ranges() => {
+                Operator::Or(self.plan_all(nodes)?)
+            }
+            Kind::Or(nodes) => union_with_merged_ranges(self.plan_all(nodes)?),
             Kind::Not(node) => Operator::Not(Box::new(self.plan(node)?)),
             Kind::Optional(node) => Operator::Optional(Box::new(self.plan(node)?)),
             Kind::Fallback(node, substrings) => {
@@ -150,7 +188,7 @@ impl<'a> Planner<'a, '_> {
         };
         let estimate = match &operator {
             Operator::Terms(terms) => terms.estimate(),
-            Operator::Numeric(_, ranges, keys) => ranges.estimate(keys.clone()),
+            Operator::Numeric(_, ranges, keys) => keys.iter().map(|keys| ranges.estimate(keys.clone())).sum(),
             Operator::Geo(_, ranges, circle) => {
                 let keys = circle.key_ranges().take_while(|_| !self.resolver.deadline.tick());
                 keys.map(|keys| ranges.estimate(keys)).sum()
@@ -183,7 +221,9 @@ impl<'a> Planner<'a, '_> {
             Kind::Text(mask, ref pattern) => self.resolver.text(mask, pattern)?,
             Kind::Tag(number, ref patterns) => self.resolver.tags(number, patterns)?,
             Kind::All => return Ok(Operator::All),
-            Kind::Numeric(number, range) => return Ok(Operator::Numeric(number, ranges(number)?, key_range(range))),
+            Kind::Numeric(number, range) => {
+                return Ok(Operator::Numeric(number, ranges(number)?, vec![key_range(range)]));
+            }
             Kind::Geo(number, circle) => return Ok(Operator::Geo(number, ranges(number)?, circle)),
             Kind::Missing(number) => return Ok(Operator::Missing(&index.fields()[number].missing)),
             Kind::VectorRange(_) if self.distances.len() == MAX_VECTOR_RANGES => {
@@ -275,7 +315,9 @@ impl Plan<'_> {
                     has_value(&self.operator, record)
                 })
             }
-            Operator::Numeric(_, ranges, keys) => collect(ranges.docs(keys.clone()), deadline) & universe,
+            Operator::Numeric(_, ranges, keys) => {
+                collect(keys.iter().flat_map(|keys| ranges.docs(keys.clone())), deadline) & universe
+            }
             Operator::Geo(_, ranges, circle) => {
                 let near = collect(circle.key_ranges().flat_map(|keys| ranges.docs(keys)), deadline) & universe;
                 retain(index, &near, (RecordPart::Values, 1), deadline, |_, record| has_value(&self.operator, record))
@@ -304,6 +346,15 @@ impl Plan<'_> {
             Operator::Terms(terms) => !terms.is_text() && terms.words.len() <= 1,
             Operator::And(plans, _) => plans.iter().all(Plan::is_uniform),
             Operator::Or(_) | Operator::Optional(_) | Operator::Fallback(..) => false,
+            _ => true,
+        }
+    }
+
+    /// Returns true if no operand adds to a standard BM25 score.
+    pub(super) fn is_filter(&self) -> bool {
+        match &self.operator {
+            Operator::And(plans, _) | Operator::Or(plans) => plans.iter().all(Plan::is_filter),
+            Operator::All | Operator::Terms(_) | Operator::Optional(_) | Operator::Fallback(..) => false,
             _ => true,
         }
     }

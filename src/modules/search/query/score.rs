@@ -54,7 +54,12 @@ impl Scorer {
         !matches!(self, Scorer::DocumentScore | Scorer::Hamming)
     }
 
-    fn is_standard_bm25(self) -> bool {
+    /// Returns true if a numeric range or a circle that a document matches adds to its score.
+    pub(super) fn counts_ranges(self) -> bool {
+        self.uses_terms() && !self.is_standard_bm25()
+    }
+
+    pub(super) fn is_standard_bm25(self) -> bool {
         matches!(self, Scorer::Bm25Standard | Scorer::Bm25Tanh | Scorer::Bm25Normalized)
     }
 }
@@ -62,7 +67,7 @@ impl Scorer {
 /// Computes the scores of one query.
 #[derive(Clone, Debug)]
 pub(super) struct Scoring {
-    scorer: Scorer,
+    pub scorer: Scorer,
     documents: f64,
     average_length: f64,
     /// For each term that a document contains: its word, its frequency, and whether the query selects its field.

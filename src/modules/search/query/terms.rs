@@ -105,8 +105,9 @@ impl<'a, 'q> Resolver<'a, 'q> {
     /// Counts bytes that are kept until the end of the query. Fails if they exceed the limit.
     pub(super) fn hold(&mut self, bytes: usize) -> CmdResult {
         self.memory += bytes;
-        if self.memory > MAX_MEMORY {
-            let limit = MAX_MEMORY >> 20;
+        let max_memory = MAX_MEMORY.min(self.options.max_memory);
+        if self.memory > max_memory {
+            let limit = max_memory >> 20;
             return Err(CmdError::text(format!(
                 "The terms of the query need more than {limit} MiB of memory. Use fewer or more specific operands"
             )));

@@ -316,7 +316,7 @@ impl Definition {
 
     /// Returns true if `key` has one of the index's prefixes.
     pub(super) fn covers(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+        self.prefixes.iter().any(|prefix| crate::bytes::starts_with(key, prefix))
     }
 
     /// Returns the hash slot of all keys that the index can cover, if its prefixes contain a hash tag.

@@ -209,3 +209,88 @@ fn dropped_index_causes_no_eviction() {
     wait_until("the index to be freed", || client.info("lazyfreed_objects") != "0");
     assert_eq!(client.info("evicted_keys"), "0");
 }
+
+#[test]
+fn search_union_of_ranges_matches_and_scores_like_separate_ranges() {
+    let ((_server, client), rng) = (&mut start(""), &mut Rng::new(1));
+    call(client, "FT.CREATE i ON JSON SCHEMA $.t AS t TEXT $.n AS n NUMERIC $.m AS m NUMERIC");
+    for key in 0..150 {
+        let [a, b, m] = [(); 3].map(|()| rng.below(100));
+        call(client, &format!("JSON.SET d:{key} $ {{\"t\":\"{}\",\"n\":[{a},{b}],\"m\":{m}}}", words(rng, 3, "·")));
+    }
+    for round in 0..120 {
+        let mut clauses = Vec::new();
+        for _ in 0..2 + rng.below(12) {
+            let (field, low, open) = (["n", "m"][rng.index(1 + round % 2)], rng.below(100), ["", "("][rng.index(2)]);
+            clauses.push(format!("@{field}:[{open}{low}·{}]", low + rng.below(12)));
+        }
+        clauses.extend((round % 3 == 0).then(|| word(rng).to_owned()));
+        // The planner does not look for ranges inside an intersection.
+        let separate: Vec<_> = clauses.iter().map(|clause| format!("({clause}·-@m:[-1·-1])")).collect();
+        let (filter, scorer) =
+            (["", "@m:[0·9]·", "@t:sea·"][rng.index(3)], ["BM25STD", "DOCSCORE", "DISMAX"][rng.index(3)]);
+        let [merged, separate] = [clauses, separate].map(|clauses| {
+            let query = format!("{filter}({})", clauses.join("|"));
+            call(client, &format!("FT.SEARCH i {query} NOCONTENT WITHSCORES SCORER {scorer} DIALECT 2 LIMIT 0 150"))
+        });
+        assert_eq!(merged, separate, "{round}");
+    }
+}
+
+#[test]
+fn search_ranking_by_length_follows_writes_and_equals_ranking_all_matches() {
+    for score in ["1", "0"] {
+        let ((_server, client), rng) = (&mut start(""), &mut Rng::new(2));
+        call(client, &format!("FT.CREATE i SCORE {score} SCHEMA t TEXT g TAG n NUMERIC"));
+        for round in 0..6 {
+            for _ in 0..200 {
+                let (key, text, n) = (rng.below(300), words(rng, 1 + 2 * round, "·"), rng.below(9));
+                match rng.below(20) {
+                    0 | 1 => call(client, &format!("DEL d:{key}")),
+                    2 => call(client, &format!("HDEL d:{key} t")),
+                    _ => call(client, &format!("HSET d:{key} t {text} g g{} n {n}", n % 2)),
+                };
+            }
+            for (query, scorer) in ["*", "@g:{g0}", "@n:[2·8]", "@g:{g0}·-@n:[2·2]"]
+                .into_iter()
+                .zip(["BM25STD"; 4])
+                .chain(SCORERS.map(|scorer| ("*", scorer)))
+            {
+                let request = format!("FT.SEARCH i {query} NOCONTENT WITHSCORES SCORER {scorer} DIALECT 2 LIMIT 0");
+                let all = call(client, &format!("{request} 300"));
+                for count in [1, 3, 20] {
+                    assert_eq!(
+                        call(client, &format!("{request} {count}")).list(),
+                        &all.list()[..=2 * count],
+                        "{request}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn search_large_values_are_indexed_again_when_they_change() {
+    let (_server, client) = &mut start("");
+    call(client, "FT.CREATE i ON JSON SCHEMA $.g AS g TAG $.n AS n NUMERIC INDEXMISSING");
+    // The shorter arrays are packed, and the longer ones are trees.
+    for len in [100, 1000] {
+        let list = |item: fn(usize) -> String| (0..len).map(item).collect::<Vec<_>>().join(",");
+        let (tags, numbers) = (list(|n| format!("\"tag{n}\"")), list(|n| format!("{n}.5")));
+        call(client, &format!("JSON.SET d $ {{\"other\":1,\"g\":[{tags}],\"n\":[{numbers}]}}"));
+        for (change, query, expected) in [
+            ("JSON.NUMINCRBY d $.other 1", "@g:{tag70}·@n:[70·71]", "d"),
+            ("JSON.SET d $.g[70] \"new70\"", "@g:{new70}·-@g:{tag70}·@n:[70·71]", "d"),
+            ("JSON.NUMINCRBY d $.n[70] 1", "@n:[70·71]", ""),
+            ("JSON.ARRAPPEND d $.n -3", "@g:{new70}·@n:[-3·-3]", "d"),
+            ("JSON.DEL d $.n", "ismissing(@n)", "d"),
+            (format!("JSON.SET d $.n [{numbers}]").as_str(), "@n:[70·71]·-ismissing(@n)", "d"),
+            ("JSON.ARRAPPEND d $.n true", "*", ""),
+            ("JSON.ARRPOP d $.n", "@g:{new70}·@n:[70·71]", "d"),
+        ] {
+            call(client, change);
+            assert_eq!(found(client, query), expected, "{change}");
+        }
+    }
+}

@@ -15,6 +15,7 @@ use super::super::limits::Meter;
 use super::super::value::{lowercase, uppercase};
 use super::time::{self, DateTime};
 use super::{Evaluated, Node, Value};
+use crate::bytes::starts_with;
 use crate::search::args::shown;
 use crate::search::geo::Point;
 
@@ -66,7 +67,7 @@ static FUNCTIONS: &[Function] = &[
     function("upper", 1, 1, Body::General(|args, meter| change_case(args, meter, uppercase))),
     function("matched_terms", 0, 1, Body::General(matched_terms)),
     function("split", 1, 3, Body::General(split)),
-    function("startswith", 2, 2, Body::General(|args, _| Ok(args.string(0)?.starts_with(args.string(1)?).into()))),
+    function("startswith", 2, 2, Body::General(|args, _| Ok(starts_with(args.string(0)?, args.string(1)?).into()))),
     function("strlen", 1, 1, Body::General(|args, _| Ok(Value::Number(args.string(0)?.len() as f64)))),
     function("substr", 3, 3, Body::General(substr)),
     function("to_number", 1, 1, Body::General(|args, _| args.number(0).map(Value::Number))),

@@ -49,7 +49,7 @@ pub(super) fn coordinate(
     let answers = context.ask_about(index, call.args, options.timeout_ms, || Task::Rank { text, filter })?;
     let rankings = answers.into_iter().fold(Rankings::default(), Rankings::merge);
 
-    let meter = &mut Meter::new(Deadline::after_ms(clock, options.timeout_ms));
+    let meter = &mut Meter::new(Deadline::after_ms(clock, options.timeout_ms), options.max_memory);
     let name = context.index(call.arg(1))?.definition.name.clone();
     let fused = Fused::new(context.ks, &context.search.indexes[&name].definition, request, rankings, meter)?;
     let mut documents = fetch_documents(context, call, index, &fused, options)?;

@@ -4,8 +4,10 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use redstart_base::codec::Codec;
+use redstart_base::resp::ReplyBuf;
 use redstart_store::call::{Call, CmdError, CmdResult};
 
+use super::allowance::Allowance;
 use super::options::Request;
 use super::ranking::{Hit, SortValue};
 use super::{Results, TRUNCATED};
@@ -132,7 +134,10 @@ pub(super) fn coordinate(
         hits = keys.iter().filter_map(|key| by_key.remove(&key[..])).collect();
     }
     profile.end_stage("Network", total);
-    request.write_reply(total, &hits, warning, call.reply, |hit, reply| reply.raw(hit.formatted));
+    request.write_reply(total, &hits, warning, call.reply, |hit, reply| {
+        reply.raw(hit.formatted);
+        Ok(())
+    })?;
     profile.end_stage("Loader", hits.len() as u64);
     Ok(())
 }
@@ -152,9 +157,12 @@ pub(super) fn answer(
     let hits = results.rank(&mut deadline);
     let count = hits.len();
     let mut page = Page::header(total, is_truncated, count);
+    let allowance = &mut Allowance::new(&request);
     for (written, hit) in hits.into_iter().enumerate() {
-        let formatted =
-            if needs_contents { render(call.reply, |reply| results.write_hit(&hit, reply))? } else { Vec::new() };
+        let mut outcome = Ok(());
+        let write = |reply: &mut ReplyBuf| outcome = results.write_hit(&hit, allowance, reply);
+        let formatted = if needs_contents { render(call.reply, write)? } else { Vec::new() };
+        outcome?;
         let average = page.len() / written.max(1);
         if page.len() >= LARGE_PAGE_BYTES && page.capacity() - page.len() < 2 * average {
             let rest = average.saturating_mul(count - written).min(MAX_GROWTH * page.len());

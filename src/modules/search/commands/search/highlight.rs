@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use redstart_store::call::{CmdError, CmdResult};
 
+use super::allowance::Allowance;
 use super::options::Request;
 use super::passages::{MarkedText, Output, Summary, Tags};
 use crate::search::args::ArgCursor;
@@ -21,9 +22,6 @@ use crate::search::index::Index;
 use crate::search::query::{QueryWords, TextField};
 use crate::search::schema::{Definition, Field, FieldOptions, IndexOptions, KeyType};
 use crate::search::text::Language;
-
-/// The most bytes of tags and separators in one result. Long tags could otherwise multiply a text without bound.
-const MAX_ADDED_BYTES: usize = 64 << 20;
 
 /// The settings of an option, which can be repeated for different fields.
 #[derive(Default)]
@@ -140,29 +138,33 @@ impl<'a> Highlighter<'a> {
         Ok(Some(Highlighter { definition, words, treatments }))
     }
 
-    fn language(&self, document: Document<'_>) -> Option<Language> {
-        let path = FieldPath::new(self.definition.key_type, self.definition.language_field.as_ref()?);
-        Language::from_name(&document.get(&path)?.into_bytes()?)
+    pub(super) fn language(&self, document: Document<'_>) -> Language {
+        let own = self.definition.language_field.as_ref().and_then(|field| {
+            Language::from_name(&document.get(&FieldPath::new(self.definition.key_type, field))?.into_bytes()?)
+        });
+        own.unwrap_or(self.definition.language)
     }
 
-    /// Returns a function that takes the name and the value of a field of `document`, and returns the new value if it
-    /// changes. The caller writes each value at once, because RETURN can name one long field thousands of times.
-    pub(super) fn rewriter(&self, document: Document<'_>) -> impl FnMut(&[u8], &Cow<'_, [u8]>) -> Option<Vec<u8>> {
-        let language = self.language(document).unwrap_or(self.definition.language);
-        let mut output = Output::new(MAX_ADDED_BYTES);
-        move |name, value| {
-            let treatment = self.treatments.get(name)?;
-            // Only a JSON string is borrowed from its document. Other values are JSON text, which must stay valid.
-            if self.definition.key_type == KeyType::Json && matches!(value, Cow::Owned(_)) {
-                return None;
-            }
-            let searched = treatment.field.map(|field| (&self.words, field));
-            let text = MarkedText::new(value, language, self.definition, searched);
-            match treatment.summary {
-                Some(summary) => text.summarize(summary, treatment.tags, &mut output),
-                None => text.highlight(treatment.tags, &mut output),
-            }
-            Some(output.take())
+    /// Returns the value of the field `name` as the reply shows it.
+    pub(super) fn rewrite<'v>(
+        &self,
+        name: &[u8],
+        value: Cow<'v, [u8]>,
+        language: Language,
+        allowance: &mut Allowance,
+    ) -> Result<Cow<'v, [u8]>, CmdError> {
+        let Some(treatment) = self.treatments.get(name) else { return Ok(value) };
+        // Only a JSON string is borrowed from its document. Other values are JSON text, which must stay valid.
+        if self.definition.key_type == KeyType::Json && matches!(value, Cow::Owned(_)) {
+            return Ok(value);
         }
+        let searched = treatment.field.map(|field| (&self.words, field));
+        let text = MarkedText::new(&value, language, self.definition, searched);
+        let mut output = Output { bytes: Vec::new(), allowance };
+        match treatment.summary {
+            Some(summary) => text.summarize(summary, treatment.tags, &mut output)?,
+            None => text.highlight(treatment.tags, &mut output)?,
+        }
+        Ok(Cow::Owned(output.bytes))
     }
 }

@@ -9,6 +9,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use redstart_store::call::CmdResult;
+
+use super::allowance::Allowance;
 use crate::search::chinese;
 use crate::search::query::{OperandId, QueryWords, TextField};
 use crate::search::schema::Definition;
@@ -47,26 +50,12 @@ impl Default for Summary<'_> {
 }
 
 /// Collects a rewritten text.
-pub(super) struct Output {
-    bytes: Vec<u8>,
-    /// The bytes of tags and separators that may still be added, also to later texts.
-    allowance: usize,
+pub(super) struct Output<'a> {
+    pub bytes: Vec<u8>,
+    pub allowance: &'a mut Allowance,
 }
 
-impl Output {
-    pub(super) fn new(allowance: usize) -> Output {
-        Output { bytes: Vec::new(), allowance }
-    }
-
-    pub(super) fn take(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.bytes)
-    }
-
-    /// Takes `len` bytes from the allowance. Returns false if it has too few.
-    fn reserve(&mut self, len: usize) -> bool {
-        self.allowance.checked_sub(len).map(|rest| self.allowance = rest).is_some()
-    }
-
+impl Output<'_> {
     fn push_text(&mut self, text: &[u8], joins_spaces: bool) {
         if !joins_spaces {
             return self.bytes.extend_from_slice(text);
@@ -246,24 +235,31 @@ impl<'t> MarkedText<'t> {
     }
 
     /// Writes the whole text.
-    pub(super) fn highlight(&self, tags: Option<Tags<'_>>, output: &mut Output) {
-        self.write(0..self.text.len(), tags, false, output);
+    pub(super) fn highlight(&self, tags: Option<Tags<'_>>, output: &mut Output<'_>) -> CmdResult {
+        self.write(0..self.text.len(), tags, false, output)
     }
 
     /// Writes the bytes `range` of the text, with tags around the marks that it contains.
-    fn write(&self, range: Range<usize>, tags: Option<Tags<'_>>, joins_spaces: bool, output: &mut Output) {
+    fn write(
+        &self,
+        range: Range<usize>,
+        tags: Option<Tags<'_>>,
+        joins_spaces: bool,
+        output: &mut Output<'_>,
+    ) -> CmdResult {
         let mut written = range.start;
         if let Some(Tags { open, close }) = tags {
             let first = self.marks.partition_point(|mark| mark.bytes.start < range.start);
-            for Mark { bytes, .. } in self.marks[first..].iter().take_while(|mark| mark.bytes.end <= range.end) {
-                if output.reserve(open.len() + close.len()) {
-                    output.push_text(&self.text[written..bytes.start], joins_spaces);
-                    [open, &self.text[bytes.clone()], close].iter().for_each(|part| output.push_text(part, false));
-                    written = bytes.end;
-                }
+            let marks = self.marks[first..].iter().take_while(|mark| mark.bytes.end <= range.end);
+            output.allowance.add_markup(marks.clone().count().saturating_mul(open.len() + close.len()))?;
+            for Mark { bytes, .. } in marks {
+                output.push_text(&self.text[written..bytes.start], joins_spaces);
+                [open, &self.text[bytes.clone()], close].iter().for_each(|part| output.push_text(part, false));
+                written = bytes.end;
             }
         }
         output.push_text(&self.text[written..range.end], joins_spaces);
+        Ok(())
     }
 
     /// Returns the `count` passages that match the most operands, in the order of the text.
@@ -297,7 +293,7 @@ impl<'t> MarkedText<'t> {
     }
 
     /// Writes the best passages, or the start of a text without matches. A run of white space becomes one space.
-    pub(super) fn summarize(&self, summary: Summary<'_>, tags: Option<Tags<'_>>, output: &mut Output) {
+    pub(super) fn summarize(&self, summary: Summary<'_>, tags: Option<Tags<'_>>, output: &mut Output<'_>) -> CmdResult {
         if self.marks.is_empty() {
             let words = summary.passages.saturating_mul(summary.context_words).saturating_add(1);
             let len = words.saturating_mul(BYTES_PER_WORD);
@@ -305,17 +301,17 @@ impl<'t> MarkedText<'t> {
             return self.write(0..end, None, true, output);
         }
         let (passages, mut written) = (self.best_passages(summary.passages), 0);
+        output.allowance.add_markup(passages.len().saturating_mul(summary.separator.len()))?;
         for (at, passage) in passages.iter().enumerate() {
             let next = passages.get(at + 1).map_or(self.text.len(), |next| next.bytes().start);
             let words_per_side = summary.context_words.saturating_sub(passage.other_words()) / 2;
             let range =
                 self.with_context(passage.bytes(), words_per_side.saturating_mul(BYTES_PER_WORD), written..next);
             written = range.end;
-            self.write(range, tags, true, output);
-            if output.reserve(summary.separator.len()) {
-                output.push_text(summary.separator, false);
-            }
+            self.write(range, tags, true, output)?;
+            output.push_text(summary.separator, false);
         }
+        Ok(())
     }
 }
 
@@ -332,14 +328,5 @@ mod tests {
             word_places(text).for_each(|place| text::for_each_word(&text[place], |word| placed.push(word.to_vec())));
             assert_eq!(placed, indexed);
         }
-    }
-
-    #[test]
-    fn search_tags_are_left_out_when_the_allowance_is_used_up() {
-        let mut text = MarkedText::new(b"x y z", Language::default(), &Definition::new(b"i"), None);
-        (0..3).for_each(|at| text.mark(2 * at..2 * at + 1, at, Some(0)));
-        let mut output = Output::new(20);
-        text.highlight(Some(Tags::default()), &mut output);
-        assert_eq!(output.take(), b"<b>x</b> <b>y</b> z");
     }
 }

@@ -29,6 +29,8 @@ use crate::search::text::folded;
 const MIN_RANKED: usize = 128;
 /// Bounds of scores are worth preparing if they can save this many scores.
 const MIN_BOUNDED: usize = 100;
+/// Intersecting this many documents of a bitmap takes no longer than ranking one match.
+const INTERSECTED_PER_MATCH: u64 = 4;
 
 /// The value by which a document is sorted.
 #[derive(Clone, Debug)]
@@ -54,7 +56,7 @@ impl SortValue<'_> {
             (SortValue::Absent, _) => return Ordering::Greater,
             (_, SortValue::Absent) => return Ordering::Less,
             (SortValue::Number(left), SortValue::Number(right)) => (left + 0.0).total_cmp(&(right + 0.0)),
-            (SortValue::Bytes(left), SortValue::Bytes(right)) => left.cmp(right),
+            (SortValue::Bytes(left), SortValue::Bytes(right)) => crate::bytes::compare(left, right),
             (SortValue::Number(_), SortValue::Bytes(_)) => Ordering::Less,
             (SortValue::Bytes(_), SortValue::Number(_)) => Ordering::Greater,
         };
@@ -115,16 +117,18 @@ impl<'a> Results<'a> {
     }
 
     /// Returns a part of `docs` that includes the `wanted` best ones, if an index has the documents in the requested order.
-    fn first_in_index(&self, docs: &RoaringBitmap, wanted: usize, deadline: &mut Deadline) -> Option<RoaringBitmap> {
-        let index = self.index;
-        // Reading a longer part of an index would save little over ranking all matches.
-        let steps = docs.len() as usize / 2;
-        if wanted.saturating_mul(index.len()) / (docs.len() as usize).max(1) >= steps {
-            return None;
-        }
-        let Some(source) = &self.sort_source else {
-            let order = self.matches.rank_equally().then(|| (0..).zip(index.docs_by_key()))?;
-            return first_accepted(order.take(steps), wanted, deadline, |_, doc| docs.contains(doc));
+    fn first_in_index(
+        &mut self,
+        docs: &RoaringBitmap,
+        wanted: usize,
+        deadline: &mut Deadline,
+    ) -> Option<RoaringBitmap> {
+        let (index, steps) = (self.index, self.max_steps(docs, wanted)?);
+        let source = match &self.sort_source {
+            Some(source) => source,
+            None if self.matches.rank_equally() => return self.first_by_key(docs, wanted, deadline),
+            None if self.matches.rank_by_length() => return self.shortest(docs, wanted, deadline),
+            None => return None,
         };
         let Source::Document(_, Some((number, _))) = *source else { return None };
         let FieldContents::Numbers(ranges) = &index.fields()[number].contents else { return None };
@@ -139,6 +143,37 @@ impl<'a> Results<'a> {
             true => first_accepted(ranges.iter().rev().take(steps), wanted, deadline, accepts),
             false => first_accepted(ranges.iter().take(steps), wanted, deadline, accepts),
         }
+    }
+
+    /// Returns how much of an index is worth reading to find `wanted` of `docs`, or `None` if that will hardly suffice.
+    fn max_steps(&self, docs: &RoaringBitmap, wanted: usize) -> Option<usize> {
+        // Reading a longer part of an index would save little over ranking all matches.
+        let steps = docs.len() as usize / 2;
+        (wanted.saturating_mul(self.index.len()) / (docs.len() as usize).max(1) < steps).then_some(steps)
+    }
+
+    /// Returns those `wanted` of `docs` that have the lowest keys, if they can be found quickly.
+    fn first_by_key(&self, docs: &RoaringBitmap, wanted: usize, deadline: &mut Deadline) -> Option<RoaringBitmap> {
+        let order = (0..).zip(self.index.docs_by_key()).take(self.max_steps(docs, wanted)?);
+        first_accepted(order, wanted, deadline, |_, doc| docs.contains(doc))
+    }
+
+    /// Like [`Results::first_in_index`], for matches whose scores depend only on their lengths.
+    fn shortest(&mut self, docs: &RoaringBitmap, wanted: usize, deadline: &mut Deadline) -> Option<RoaringBitmap> {
+        let (index, mut budget) = (self.index, docs.len() * INTERSECTED_PER_MATCH);
+        let (mut shortest, mut lowest_score) = (RoaringBitmap::new(), f64::INFINITY);
+        for group in index.docs_by_length() {
+            budget = budget.checked_sub(group.len() + INTERSECTED_PER_MATCH).filter(|_| !deadline.tick())?;
+            let group = group & docs;
+            let Some(doc) = group.min() else { continue };
+            // With a zero or negative factor, or by rounding, a longer document does not have a lower score.
+            lowest_score = self.matches.score(doc).filter(|score| *score < lowest_score)?;
+            if shortest.len() as usize >= wanted {
+                break;
+            }
+            shortest |= self.first_by_key(&group, wanted, deadline).unwrap_or(group);
+        }
+        Some(shortest)
     }
 
     /// Returns the best documents in order, up to the end of the requested page.

@@ -5,8 +5,10 @@
 use std::borrow::Cow;
 
 use redstart_base::resp::{Proto, ReplyBuf};
+use redstart_store::call::{CmdError, CmdResult};
 use redstart_store::keyspace::ValueBuf;
 
+use super::allowance::Allowance;
 use super::options::Request;
 use super::ranking::{Hit, SortValue};
 use super::{Results, Source};
@@ -21,7 +23,12 @@ fn format_distance(distance: f64) -> Vec<u8> {
 }
 
 impl<'a> Results<'a> {
-    fn fields<'b>(&'b self, hit: &Hit<'_>, document: Option<Document<'b>>) -> Fields<'b> {
+    fn fields<'b>(
+        &'b self,
+        hit: &Hit<'_>,
+        document: Option<Document<'b>>,
+        allowance: &mut Allowance,
+    ) -> Result<Fields<'b>, CmdError> {
         let dialect = self.request.options.dialect;
         let value = |source: &Source<'_>| match source {
             Source::Distance(number) => {
@@ -30,8 +37,15 @@ impl<'a> Results<'a> {
             Source::Key => Some(Some(Cow::Borrowed(self.index.key(hit.doc)))),
             Source::Document(path, _) => Some(document?.get_in_dialect(path, dialect)?.into_bytes()),
         };
-        let mut fields: Fields<'_> =
-            self.columns.iter().filter_map(|(name, source)| Some((Cow::Borrowed(&name[..]), value(source)?))).collect();
+        let (mut fields, mut longest): (Fields<'_>, _) = (Vec::new(), 0);
+        for (name, source) in &self.columns {
+            let Some(value) = value(source) else { continue };
+            // RETURN can repeat a value. The longest value is free, as the whole document is without RETURN.
+            let len = value.as_deref().map_or(0, <[u8]>::len);
+            allowance.add_returned(name.len() + len.min(longest))?;
+            longest = longest.max(len);
+            fields.push((Cow::Borrowed(&name[..]), value));
+        }
         if let (None, Some(document)) = (&self.request.returned, document) {
             let listed = fields.len();
             for (name, value) in document.contents(&self.index.definition, dialect) {
@@ -40,7 +54,7 @@ impl<'a> Results<'a> {
                 }
             }
         }
-        fields
+        Ok(fields)
     }
 
     fn payload(&self, hit: &Hit<'_>) -> Option<Cow<'a, [u8]>> {
@@ -61,9 +75,9 @@ impl<'a> Results<'a> {
     }
 
     /// Writes the parts of one result. In RESP3, each is preceded by its name.
-    pub(super) fn write_hit(&self, hit: &Hit<'_>, reply: &mut ReplyBuf) {
+    pub(super) fn write_hit(&self, hit: &Hit<'_>, allowance: &mut Allowance, reply: &mut ReplyBuf) -> CmdResult {
         if reply.is_full() {
-            return;
+            return Ok(());
         }
         let begin = |is_on: bool, name: &str, reply: &mut ReplyBuf| {
             if is_on && reply.proto == Proto::Resp3 {
@@ -89,19 +103,22 @@ impl<'a> Results<'a> {
         if begin(self.request.has_content, "extra_attributes", reply) {
             let mut buf = ValueBuf::new();
             let document = Document::open(self.db, hit.key, self.index.definition.key_type, self.now, &mut buf);
-            let fields = self.fields(hit, document);
-            let mut rewriter = self.highlighter.as_ref().zip(document).map(|(it, document)| it.rewriter(document));
+            let fields = self.fields(hit, document, allowance)?;
+            let highlighter = self.highlighter.as_ref().zip(document).map(|(it, document)| (it, it.language(document)));
             reply.map(fields.len());
             for (name, value) in fields {
                 if reply.is_full() {
-                    return;
+                    break;
                 }
-                let rewritten =
-                    rewriter.as_mut().zip(value.as_ref()).and_then(|(rewrite, value)| rewrite(&name, value));
+                let value = match (highlighter, value) {
+                    (Some((it, language)), Some(value)) => Some(it.rewrite(&name, value, language, allowance)?),
+                    (_, value) => value,
+                };
                 reply.bulk(&name);
-                write_optional(rewritten.map(Cow::Owned).or(value), reply);
+                write_optional(value, reply);
             }
         }
+        Ok(())
     }
 }
 
@@ -112,16 +129,15 @@ impl Request<'_> {
         hits: &[H],
         warning: Option<&str>,
         reply: &mut ReplyBuf,
-        write_hit: impl Fn(&H, &mut ReplyBuf),
-    ) {
+        mut write_hit: impl FnMut(&H, &mut ReplyBuf) -> CmdResult,
+    ) -> CmdResult {
         let Request { has_content, with_scores, with_payloads, with_sort_keys, .. } = *self;
         let parts =
             1 + [has_content, with_scores, with_payloads, with_sort_keys].into_iter().filter(|is_on| *is_on).count();
         if reply.proto == Proto::Resp2 {
             reply.array(1 + hits.len() * parts);
             reply.int(total as i64);
-            hits.iter().for_each(|hit| write_hit(hit, reply));
-            return;
+            return hits.iter().try_for_each(|hit| write_hit(hit, reply));
         }
         reply.map(5);
         reply.status("attributes");
@@ -132,7 +148,7 @@ impl Request<'_> {
         reply.array(hits.len());
         for hit in hits {
             reply.map(parts + 1);
-            write_hit(hit, reply);
+            write_hit(hit, reply)?;
             reply.status("values");
             reply.array(0);
         }
@@ -141,5 +157,6 @@ impl Request<'_> {
         reply.status("warning");
         reply.array(warning.iter().len());
         warning.into_iter().for_each(|warning| reply.status(warning));
+        Ok(())
     }
 }
