@@ -144,7 +144,7 @@ pub(super) fn push_argument(
             }
             ffi::LUA_TNUMBER => {
                 let number = ffi::lua_tonumber(state, at);
-                let is_integer = number.trunc() == number && number.abs() < 1e17;
+                let is_integer = number as i64 as f64 == number && number.abs() < 1e17;
                 // Redis 7.0 passes negative zero as `-0`, and Redis 8 as `0`.
                 let is_negative_zero = number == 0.0 && number.is_sign_negative();
                 if is_integer && (!is_negative_zero || doubles == DoubleFormat::Short) {
@@ -229,7 +229,15 @@ impl Reader<'_> {
                     ffi::luaL_checkstack(state, 4, c"a reply is nested too deeply".as_ptr());
                     ffi::lua_createtable(state, c_int::try_from(len).unwrap_or(0), 0);
                     for index in 1..=len {
-                        self.value();
+                        // Most elements are strings, for which a recursive call costs as much as the parsing.
+                        if self.bytes.starts_with(b"$")
+                            && let Ok(Some((Element::Bulk(text), rest))) = reader::next(self.bytes)
+                        {
+                            self.bytes = rest;
+                            push_string(state, text);
+                        } else {
+                            self.value();
+                        }
                         ffi::lua_rawseti(state, -2, index as i64);
                     }
                 }

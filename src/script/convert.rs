@@ -17,6 +17,8 @@ use mlua::ffi;
 use redstart_base::resp::reply::Deferred;
 use redstart_base::resp::{Proto, ReplyBuf};
 
+use super::expansion::ValueBudget;
+use super::internals::{heap_size, plain_array_size};
 use super::raw::bytes_at;
 
 /// The Lua stack limit of Redis 7.0.15, which is emulated when a script's return value is converted to a reply. A value
@@ -26,6 +28,10 @@ const STACK_LIMIT: usize = 8000;
 const SLOTS_PER_VALUE: usize = 4;
 /// The number of Lua stack slots that Redis has in use before it starts to convert a script's return value.
 const INITIAL_SLOTS: usize = 2;
+
+/// The bytes by which a reply may exceed twice the Lua heap. Only a reply that repeats strings or tables can do that.
+const MAX_REPEATED_BYTES: usize = 512 << 20;
+const TOO_REPETITIVE: &[u8] = b"ERR The script's reply repeats the same tables or strings too often";
 
 /// Field that marks an error table as already counted in the error stats.
 pub const COUNTED: &CStr = c"ignore_error_stats_update";
@@ -191,19 +197,25 @@ impl Writer<'_> {
     /// because a script can nest them deeply enough to overflow the native stack.
     ///
     /// Tables can share their elements, so a small value can have an endless reply. The conversion therefore ends when
-    /// the reply is full, and may then leave values on the stack.
+    /// the reply is full or too repetitive, and may then leave values on the stack.
     ///
     /// # Safety
     /// The stack must not be empty, and `names` must belong to `state`.
     pub unsafe fn write(&mut self, state: *mut ffi::lua_State, names: &Names) {
         // SAFETY: each step leaves the stack in the layout that the next step requires.
         unsafe {
+            let start = self.reply.len();
             let Some(mut open) = self.begin(state, names, INITIAL_SLOTS) else { return };
+            let (mut values, max_len) = (ValueBudget::new(state), start + 2 * heap_size(state) + MAX_REPEATED_BYTES);
             let mut parents = Vec::new();
             loop {
                 if !self.reply.is_full()
                     && let Some(below) = open.push_next(state)
                 {
+                    if !values.take() || self.reply.len() > max_len {
+                        self.reply.truncate(start);
+                        return self.error(TOO_REPETITIVE, false);
+                    }
                     if let Some(inner) = self.begin(state, names, open.used + below) {
                         parents.push(std::mem::replace(&mut open, inner));
                     }
@@ -228,7 +240,7 @@ impl Writer<'_> {
     }
 
     /// Writes and pops a scalar value, or starts an aggregate and returns its state.
-    #[inline]
+    #[inline(always)]
     unsafe fn begin(&mut self, state: *mut ffi::lua_State, names: &Names, used: usize) -> Option<OpenTable> {
         // SAFETY: the value is on top of the stack, and its type is checked before it is read.
         unsafe {
@@ -267,12 +279,16 @@ impl Writer<'_> {
     /// If the Lua table represents a single value, such as `{ok = ...}`, writes that reply and returns `None`.
     /// Otherwise returns the kind of aggregate and leaves the table of elements on the stack. For a map or set, also
     /// pushes nil as the first key for `lua_next`.
+    #[inline(never)]
     unsafe fn table(&mut self, state: *mut ffi::lua_State, names: &Names) -> Option<Kind> {
         // SAFETY: the table is on top of the stack. Its fields are pushed above it one at a time.
         unsafe {
             if ffi::lua_checkstack(state, SLOTS_PER_VALUE as c_int) == 0 {
                 self.error(b"ERR reached lua stack limit", false);
                 return None;
+            }
+            if plain_array_size(state) >= 0 {
+                return Some(Kind::Array);
             }
             for (name, expected_type) in SPECIAL_FIELDS {
                 match name {

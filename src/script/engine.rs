@@ -14,6 +14,7 @@ use redstart_base::float::DoubleFormat;
 use redstart_base::resp::{Proto, ReplyBuf};
 
 use super::api::{self, RunContext};
+use super::collector::Collector;
 use super::convert::Writer;
 use super::debugger::{self, Debugger, EvalFunctions};
 use super::entry::{ArgPassing, Entry, KeysAndArgs, ScriptError};
@@ -30,17 +31,6 @@ const LARGE_HEAP_TICK_INSTRUCTIONS: u32 = 1000;
 const LARGE_HEAP: usize = 64 * 1024 * 1024;
 /// Bytes that Lua library functions may read or write between two script timeout checks.
 const TICK_BYTES: usize = 4 * 1024 * 1024;
-/// Minimum Lua heap size at which the engine starts a GC cycle. The cycle then advances by one step after each script.
-/// For much larger heaps the threshold approaches Lua's default of twice the live size.
-const GC_MIN_THRESHOLD: usize = 92 * 1024;
-/// Lua heap size above which `collect` drops `KEYS` and `ARGV` and runs extra GC cycles. The garbage of short scripts
-/// alone does not reach this size.
-const GC_HIGH_WATERMARK: usize = 4 * GC_MIN_THRESHOLD;
-/// Minimum heap growth between two GC cycles.
-const GC_MIN_GROWTH: usize = 16 * 1024;
-/// Size of the incremental Lua GC step that follows each script run until the GC cycle completes. A step takes about 10
-/// us.
-const GC_STEP_KB: i32 = 10;
 const STOPPED: &str = "Script killed by user with SCRIPT KILL...";
 
 pub struct ScriptEngine {
@@ -49,10 +39,7 @@ pub struct ScriptEngine {
     /// a time.
     functions: Table,
     entry: Entry,
-    /// Heap size, in bytes, at which the next GC cycle starts.
-    gc_threshold: usize,
-    /// Number of Lua GC cycles left to complete. While it is above 0, a GC step follows each script run.
-    gc_cycles_left: u8,
+    collector: Collector,
     /// The Redis version that the engine was created with. The top-level code of a function library always sees this
     /// one, so that a library registers the same functions on every server.
     default_version: &'static str,
@@ -73,8 +60,7 @@ impl ScriptEngine {
             sandbox,
             functions,
             entry,
-            gc_threshold: GC_MIN_THRESHOLD,
-            gc_cycles_left: 0,
+            collector: Collector::new(),
             default_version: version,
             version,
             has_setfenv: deprecated,
@@ -84,6 +70,7 @@ impl ScriptEngine {
         hook_gc_cycles(&engine.sandbox.lua)?;
         // Free the garbage left by setting up the Lua state.
         engine.sandbox.lua.gc_collect()?;
+        engine.sandbox.allocator.release_unused();
         Ok(engine)
     }
 
@@ -203,7 +190,7 @@ impl ScriptEngine {
             // Free the script's memory right away after an out-of-memory error. If this collection fails too, the GC
             // steps after later scripts free it.
             Err(raised) if raised.out_of_memory => _ = self.sandbox.lua.gc_collect(),
-            _ => self.collect(),
+            _ => self.collector.after_script(&self.sandbox),
         }
         if stopped {
             self.reset_hook();
@@ -269,37 +256,6 @@ impl ScriptEngine {
             (std::mem::take(&mut run.proto), std::mem::take(&mut run.stopped))
         });
         (result, proto, stopped)
-    }
-
-    /// Runs an incremental GC step if the heap has reached the threshold. With only short scripts, Lua would take a
-    /// long time to collect on its own.
-    fn collect(&mut self) {
-        let memory = self.memory();
-        if memory < GC_MIN_THRESHOLD {
-            // Lua may have finished the cycle during the script. Another step would then start the next cycle at once.
-            (self.gc_cycles_left, self.gc_threshold) = (0, GC_MIN_THRESHOLD);
-            return;
-        }
-        if self.gc_cycles_left == 0 {
-            if memory < self.gc_threshold {
-                return;
-            }
-            let above_watermark = memory > GC_HIGH_WATERMARK;
-            if above_watermark {
-                // `KEYS` and `ARGV` may account for most of the heap, so drop them. Freeing them takes extra GC cycles,
-                // because a cycle already in progress keeps whatever was alive when it started.
-                self.entry.drop_arg_tables(&self.sandbox.globals);
-            }
-            self.gc_cycles_left = if above_watermark { 3 } else { 1 };
-        }
-        // Each step does the work for 1 KiB of allocation.
-        // A GC step only fails if a Lua finalizer fails, which is not an error of the script that just ended.
-        if (0..GC_STEP_KB).any(|_| self.sandbox.lua.gc_step().unwrap_or(true)) {
-            self.gc_cycles_left -= 1;
-            let left = self.memory();
-            self.gc_threshold =
-                GC_MIN_THRESHOLD.max(left + GC_MIN_GROWTH).max((2 * left).saturating_sub(GC_MIN_THRESHOLD));
-        }
     }
 }
 

@@ -10,15 +10,15 @@
 
 #![allow(unsafe_code)]
 
-use std::cell::Cell;
 use std::os::raw::c_int;
 
 use mlua::{Function, Lua, Table, ffi};
 use redstart_store::call::Args;
 
 use super::convert::{Name, Names, Writer};
+use super::internals::plain_array_size;
 use super::libs::format_g;
-use super::raw::{bytes_at, push_list};
+use super::raw::{bytes_at, fill_list, push_list};
 
 /// Arguments of an EVAL or FCALL style command: command name, script, key count, then `keys` keys and the remaining
 /// arguments.
@@ -54,8 +54,6 @@ struct Job<'a> {
     function: c_int,
     args: KeysAndArgs<'a>,
     passing: ArgPassing,
-    /// True if the `KEYS` and `ARGV` tables of the previous script run may be reused.
-    reuse_tables: bool,
 }
 
 /// The error that ended a script, with the details needed for the reply.
@@ -103,22 +101,13 @@ pub struct Entry {
     enter: c_int,
     handler: c_int,
     names: Names,
-    /// True if the current `KEYS` and `ARGV` tables were only ever filled with short lists, so the next script may
-    /// reuse them.
-    tables_reusable: Cell<bool>,
 }
 
 impl Entry {
     /// Creates the entry point, which is valid for the lifetime of `lua`. `functions` holds the compiled functions by
     /// index, and `handler` converts each error to a table.
     pub fn new(lua: &Lua, globals: &Table, functions: &Table, handler: &Function) -> mlua::Result<Entry> {
-        let mut entry = Entry {
-            state: std::ptr::null_mut(),
-            enter: 0,
-            handler: 0,
-            names: Names::default(),
-            tables_reusable: Cell::default(),
-        };
+        let mut entry = Entry { state: std::ptr::null_mut(), enter: 0, handler: 0, names: Names::default() };
         // SAFETY: outside a run, `state` is the main Lua thread, which lives as long as the Lua state. The closure uses
         // at most five stack slots and leaves none.
         unsafe {
@@ -137,9 +126,7 @@ impl Entry {
 
     /// Runs the function with index `function`. Its return value stays on the stack for `write`.
     pub fn run(&self, (function, passing): (i64, ArgPassing), args: KeysAndArgs<'_>) -> Result<Returned, ScriptError> {
-        let is_short = args.keys().len().max(args.non_keys().len()) <= MAX_REUSED_LEN;
-        let reuse_tables = if passing == ArgPassing::Globals { self.tables_reusable.replace(is_short) } else { false };
-        let mut job = Job { function: function as c_int, args, passing, reuse_tables };
+        let mut job = Job { function: function as c_int, args, passing };
         let state = self.state;
         // SAFETY: this is only called from outside Lua, where the main thread has 20 free stack slots. `job` outlives
         // the call. The result or error is on top of the stack afterwards.
@@ -158,14 +145,6 @@ impl Entry {
         }
     }
 
-    /// Drops `KEYS` and `ARGV` between script runs, so that the next run creates new tables.
-    pub fn drop_arg_tables(&self, globals: &Table) {
-        for name in ["KEYS", "ARGV"] {
-            // If clearing the global fails, its table just stays alive until the next script run.
-            let _ = globals.raw_set(name, mlua::Nil);
-        }
-    }
-
     /// Writes a script's return value as the reply, and pops it from the Lua stack.
     pub fn write(&self, returned: Returned, writer: &mut Writer<'_>) {
         // SAFETY: the script's return value is still on the Lua stack, where `run` left it.
@@ -173,6 +152,14 @@ impl Entry {
             writer.write(self.state, &self.names);
             ffi::lua_settop(self.state, returned.base);
         }
+    }
+}
+
+/// Drops `KEYS` and `ARGV` between script runs, so that the next run creates new tables.
+pub fn drop_arg_tables(globals: &Table) {
+    for name in ["KEYS", "ARGV"] {
+        // If clearing the global fails, its table just stays alive until the next script run.
+        let _ = globals.raw_set(name, mlua::Nil);
     }
 }
 
@@ -186,8 +173,8 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
         let args = job.args;
         let parameters = match job.passing {
             ArgPassing::Globals => {
-                set_list(state, ffi::lua_upvalueindex(3), args.keys(), job.reuse_tables);
-                set_list(state, ffi::lua_upvalueindex(4), args.non_keys(), job.reuse_tables);
+                set_list(state, ffi::lua_upvalueindex(3), args.keys());
+                set_list(state, ffi::lua_upvalueindex(4), args.non_keys());
                 ffi::lua_rawgeti_(state, ffi::lua_upvalueindex(2), job.function);
                 0
             }
@@ -203,32 +190,20 @@ unsafe extern "C-unwind" fn enter(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
-/// Maximum length of a `KEYS` or `ARGV` table that is reused for the next script.
-const MAX_REUSED_LEN: usize = 8;
-
 /// Sets the global whose name is at stack index `name` to a list of strings.
 ///
-/// No script can keep a reference to the previous run's table, so the table is overwritten in place if it is a plain
-/// list of the same length. Allocating and later collecting a table costs more than all other overhead of a short
-/// script. A table that was once long is not reused: it keeps its capacity, which `is_list_of` would scan on every run.
+/// No script can keep a reference to the previous run's table, so the table is overwritten in place if it has the same
+/// layout as a new one. Allocating and later collecting a table costs more than all other overhead of a short script.
 ///
 /// # Safety
 /// Must only be called by `enter`.
-unsafe fn set_list<'a>(
-    state: *mut ffi::lua_State,
-    name: c_int,
-    strings: impl ExactSizeIterator<Item = &'a [u8]>,
-    reuse_table: bool,
-) {
-    // SAFETY: at most four values are pushed onto the Lua stack above the `Job` pointer, and none remain.
+unsafe fn set_list<'a>(state: *mut ffi::lua_State, name: c_int, strings: impl ExactSizeIterator<Item = &'a [u8]>) {
+    // SAFETY: at most three values are pushed onto the Lua stack above the `Job` pointer, and none remain.
     unsafe {
         ffi::lua_pushvalue(state, name);
         ffi::lua_rawget_(state, ffi::lua_upvalueindex(1));
-        if reuse_table && strings.len() <= MAX_REUSED_LEN && is_list_of(state, strings.len()) {
-            for (index, text) in strings.enumerate() {
-                ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len());
-                ffi::lua_rawseti_(state, -2, index as c_int + 1);
-            }
+        if usize::try_from(plain_array_size(state)) == Ok(strings.len()) {
+            fill_list(state, strings);
             ffi::lua_settop(state, -2);
             return;
         }
@@ -236,39 +211,6 @@ unsafe fn set_list<'a>(
         ffi::lua_pushvalue(state, name);
         push_list(state, strings);
         ffi::lua_rawset(state, ffi::lua_upvalueindex(1));
-    }
-}
-
-/// Returns true if the value on top of the stack is a table with exactly the keys 1 to `len` and no metatable.
-///
-/// # Safety
-/// The stack must hold a value and have two free slots.
-unsafe fn is_list_of(state: *mut ffi::lua_State, len: usize) -> bool {
-    // SAFETY: the caller guarantees the stack space. Each key passed to `lua_next` comes from the table itself.
-    unsafe {
-        if ffi::lua_type(state, -1) != ffi::LUA_TTABLE {
-            return false;
-        }
-        if ffi::lua_getmetatable(state, -1) != 0 {
-            ffi::lua_settop(state, -2);
-            return false;
-        }
-        ffi::lua_pushnil(state);
-        for expected in 1..=len {
-            if ffi::lua_next(state, -2) == 0 {
-                return false;
-            }
-            ffi::lua_settop(state, -2);
-            if ffi::lua_type(state, -1) != ffi::LUA_TNUMBER || ffi::lua_tonumber(state, -1) != expected as f64 {
-                ffi::lua_settop(state, -2);
-                return false;
-            }
-        }
-        if ffi::lua_next(state, -2) == 0 {
-            return true;
-        }
-        ffi::lua_settop(state, -3);
-        false
     }
 }
 
@@ -469,6 +411,74 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn gc_cycles_are_rare_when_scripts_allocate_much() {
+        // The constants of a cached script make the live heap large.
+        for live_strings in [0, 5_000] {
+            let mut runs = Runner::new();
+            let constants: Vec<String> = (0..live_strings).map(|n| format!("'constant {n}'")).collect();
+            runs.run(&format!("return #{{{}}}", constants.join(",")), &[], &[]);
+            let lua = runs.0.sandbox().lua.clone();
+            lua.gc_collect().unwrap();
+            let live = runs.0.memory();
+            // Each GC cycle empties this table.
+            let weak: Table = lua.load("setmetatable({}, {__mode = 'v'})").eval().unwrap();
+            let mut cycles = 0;
+            for _ in 0..500 {
+                // About 10 KB of garbage.
+                runs.run("for i = 1, 125 do local t = {i} end", &[], &[]);
+                assert!(runs.0.memory() < 3 * live + 256 * 1024, "{} bytes", runs.0.memory());
+                if weak.raw_len() == 0 {
+                    cycles += 1;
+                    weak.raw_set(1, lua.create_table().unwrap()).unwrap();
+                }
+            }
+            assert!((3..30).contains(&cycles), "{cycles} cycles with {live} live bytes");
+        }
+    }
+
+    /// The strings differ only in bytes that the fingerprint of `strings.h`, or Lua's hash, leaves out.
+    #[test]
+    fn similar_strings_stay_distinct_and_equal_strings_identical() {
+        let script = "local kept, wrong = {}, 0
+            for round = 1, 3 do
+              for _, len in ipairs{7, 8, 9, 31, 32, 100} do
+                for at = 1, len do
+                  local text = ('a'):rep(at - 1) .. 'b' .. ('a'):rep(len - at)
+                  local is_kept = round > 1 and at % 2 == 0
+                  if #text ~= len or text:find('b') ~= at or (kept[text] == at) ~= is_kept then wrong = wrong + 1 end
+                  if at % 2 == 0 then kept[text] = at end
+                  collectgarbage('step')
+                end
+              end
+            end
+            return wrong";
+        assert_eq!(Runner::new().run(script, &[], &[]), ":0 ");
+    }
+
+    #[test]
+    fn repeated_tables_are_refused_but_large_ones_are_not() {
+        let mut runs = Runner::new();
+        let doubled = "local t = {} for i = 1, 100 do t[i] = 1 end for i = 1, 30 do t = {t, t} end return";
+        let refusal = "-ERR The script's reply repeats the same tables or strings too often ";
+        assert_eq!(runs.run(&format!("{doubled} t"), &[], &[]), refusal);
+        let json = runs.run(&format!("{doubled} cjson.encode(t)"), &[], &[]);
+        assert!(json.contains("Cannot serialise, the same tables are repeated too often"), "{json}");
+        let wide = "local t = 1 for i = 1, 10 do t = {t, t, t, t, t, t, t, t} end return cmsgpack.pack(t)";
+        let packed = runs.run(wide, &[], &[]);
+        assert!(packed.contains("MessagePack input repeats the same tables too often"), "{packed}");
+        assert_eq!(runs.run("local t = {1} return {t, t}", &[], &[]), "*2 *1 :1 *1 :1 ");
+        let large = "local t = {} for i = 1, 4100000 do t[i] = 1 end return #cmsgpack.pack(t)";
+        assert_eq!(Runner::new().run(large, &[], &[]), ":4100005 ");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_reply_that_repeats_a_long_string_is_refused() {
+        let script = "local text, t = ('x'):rep(1e6), {} for i = 1, 1e5 do t[i] = text end return t";
+        assert!(Runner::new().run(script, &[], &[]).starts_with("-ERR The script's reply repeats"));
     }
 
     #[test]

@@ -69,7 +69,8 @@ impl FunctionEngine {
         let load_state = LoadState { open: true, functions: Vec::new(), next: self.next };
         lua.set_app_data(load_state);
         let set_globals = |table: &Table| match self.environment.metatable() {
-            Some(meta) => meta.raw_set("__index", table.clone()),
+            // The metatable of a proxy holds the real table twice: see `mark_proxy`.
+            Some(meta) => meta.raw_set(1, table).and_then(|()| meta.raw_set("__index", table)),
             None => Ok(()),
         };
         let loaded = set_globals(&self.api).map_err(|error| error_message(&error).into_bytes());

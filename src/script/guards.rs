@@ -16,6 +16,7 @@ use std::os::raw::c_int;
 
 use mlua::{Lua, Table, Value, ffi};
 
+use super::internals::mark_proxy;
 use super::raw::{bytes_at, raise_error};
 use super::sandbox::SOURCE;
 
@@ -25,7 +26,7 @@ const REAL: c_int = ffi::lua_upvalueindex(1);
 /// values.
 const EXTRA: c_int = ffi::lua_upvalueindex(2);
 
-/// Adds the tables `guards` (the functions), `real` and `bare` to the table that is passed to `sandbox.lua`.
+/// Adds `guards` (the functions), `mark_proxy`, `real` and `bare` to the table that is passed to `sandbox.lua`.
 pub fn open(lua: &Lua, shared: &Table, real: Table) -> mlua::Result<()> {
     let (guards, bare) = (lua.create_table()?, lua.create_table()?);
     let entries: [(&str, ffi::lua_CFunction, Value); 8] = [
@@ -43,6 +44,8 @@ pub fn open(lua: &Lua, shared: &Table, real: Table) -> mlua::Result<()> {
         let guard: Value = unsafe { lua.exec_raw((&real, extra), |state| ffi::lua_pushcclosure(state, function, 2))? };
         guards.raw_set(name, guard)?;
     }
+    // SAFETY: `mark_proxy` checks its argument, and scripts cannot reach it.
+    shared.raw_set("mark_proxy", unsafe { lua.create_c_function(mark_proxy)? })?;
     shared.raw_set("guards", guards)?;
     shared.raw_set("real", real)?;
     shared.raw_set("bare", bare)

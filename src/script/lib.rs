@@ -14,14 +14,17 @@
 
 mod api;
 pub mod cache;
+mod collector;
 mod command;
 mod convert;
 pub mod debugger;
 mod engine;
 mod entry;
+mod expansion;
 mod frames;
 pub mod functions;
 mod guards;
+mod internals;
 pub mod library;
 pub(crate) mod libs;
 mod memory;

@@ -220,7 +220,7 @@ unsafe extern "C-unwind" fn unpack_table(state: *mut ffi::lua_State) -> c_int {
             return ffi::luaL_error(state, c"too many results to unpack".as_ptr());
         }
         for at in first..=last {
-            ffi::lua_rawgeti(state, 1, at as _);
+            ffi::lua_rawgeti_(state, 1, at);
         }
         results
     }

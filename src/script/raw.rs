@@ -46,9 +46,20 @@ pub unsafe fn push_list<'a>(state: *mut ffi::lua_State, strings: impl ExactSizeI
     // SAFETY: the stack holds the table and one string at a time, and only the table at the end.
     unsafe {
         ffi::lua_createtable(state, c_int::try_from(strings.len()).unwrap_or(0), 0);
-        for (index, text) in strings.enumerate() {
-            ffi::lua_pushlstring(state, text.as_ptr().cast(), text.len());
-            ffi::lua_rawseti(state, -2, index as i64 + 1);
+        fill_list(state, strings);
+    }
+}
+
+/// Stores `strings` from index 1 on in the table on top of the stack.
+///
+/// # Safety
+/// Same requirements as `push_list`.
+pub unsafe fn fill_list<'a>(state: *mut ffi::lua_State, strings: impl Iterator<Item = &'a [u8]>) {
+    for (index, text) in (1..).zip(strings) {
+        // SAFETY: each string is pushed and then popped.
+        unsafe {
+            push_string(state, text);
+            ffi::lua_rawseti_(state, -2, index);
         }
     }
 }
@@ -302,7 +313,7 @@ impl LuaBuffer {
     /// Pushes the current contents onto the Lua stack as a string.
     pub unsafe fn push_copy(&mut self) {
         // SAFETY: the first `len` bytes are initialized.
-        unsafe { ffi::lua_pushlstring(self.state, self.bytes().cast::<c_char>(), self.len) };
+        unsafe { ffi::lua_pushlstring_(self.state, self.bytes().cast::<c_char>(), self.len) };
     }
 
     /// Consumes the buffer and pushes its contents onto the Lua stack as a string.
@@ -358,6 +369,7 @@ unsafe fn number_from_string(state: *mut ffi::lua_State, at: c_int) -> f64 {
 /// # Safety
 /// Must only be called from a Lua C function. A Lua error may longjmp over the caller, so the caller must not hold
 /// values that need dropping.
+#[inline]
 pub unsafe fn push_string(state: *mut ffi::lua_State, bytes: &[u8]) {
     // Lua passes the pointer to `memcmp` even for no bytes, and that of an empty slice may be dangling.
     let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
@@ -369,6 +381,7 @@ pub unsafe fn push_string(state: *mut ffi::lua_State, bytes: &[u8]) {
 ///
 /// # Safety
 /// The value must be a string or number, and must stay on the stack while the bytes are in use.
+#[inline]
 pub unsafe fn bytes_at<'a>(state: *mut ffi::lua_State, at: c_int) -> &'a [u8] {
     let mut len = 0;
     // SAFETY: Lua returns a valid pointer and length, or null for a value that is not a string.

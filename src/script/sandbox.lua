@@ -7,7 +7,7 @@ local getmetatable, setmetatable, rawset = getmetatable, setmetatable, rawset
 local next, pcall, xpcall = next, pcall, xpcall
 local load, loadstring = load, loadstring
 local byte, sub, concat, clock = string.byte, string.sub, table.concat, os.clock
-local message, where, native = raw.message, raw.where, raw.native
+local message, where, native, mark_proxy = raw.message, raw.where, raw.native, raw.mark_proxy
 local look_up, is_ending, is_replayed = raw.look_up, raw.is_ending, raw.is_replayed
 local G = _G
 
@@ -40,8 +40,9 @@ local function refuse(t, name)
   error('Attempt to modify a readonly table', 2)
 end
 
+-- The interpreter finds the real table faster in element 1 of the metatable than under `__index`.
 local function make_proxy(proxy, t, meta)
-  setmetatable(proxy, {__index = t, __newindex = refuse, __metatable = meta or false})
+  mark_proxy(setmetatable(proxy, {t, __index = t, __newindex = refuse, __metatable = meta or false}))
   real[proxy] = t
   return proxy
 end

@@ -27,7 +27,7 @@ pub const SOURCE: &str = "=sandbox";
 pub struct Sandbox {
     /// Declared before `lua` so that it is dropped first: it must restore mlua's allocator while the Lua state is
     /// alive.
-    _allocator: AllocatorGuard,
+    pub allocator: AllocatorGuard,
     pub lua: Lua,
     /// The real globals table, which scripts cannot reach.
     pub globals: Table,
@@ -67,7 +67,7 @@ pub fn new(version: &str, seed: u32, deprecated: bool) -> mlua::Result<Sandbox> 
         setup.call((shared, libs(&lua)?, deprecated))?;
     libs::cjson::create_array_metatable(&lua, &protect)?;
     lua.set_globals(globals_proxy.clone())?;
-    Ok(Sandbox { _allocator: allocator, lua, globals, globals_proxy, run, handler, redis, protect })
+    Ok(Sandbox { allocator, lua, globals, globals_proxy, run, handler, redis, protect })
 }
 
 /// Returns a table of the libraries implemented in Rust, keyed by their global names.

@@ -52,7 +52,9 @@ fn top_module<'a>(segments: &[&'a str], depth: usize) -> Option<&'a str> {
 /// Returns the files under `src/` that no `mod` declares. They would never be compiled or tested.
 pub fn orphans(sources: &[Source]) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let is_root = |path: &str| path.starts_with("src/bin/") || path.ends_with("/lib.rs") || path.ends_with("/main.rs");
+    let is_root = |path: &str| {
+        path.starts_with("src/bin/") || ["/lib.rs", "/main.rs", "/build.rs"].iter().any(|end| path.ends_with(end))
+    };
     for source in sources.iter().filter(|s| !is_root(&s.path)) {
         let module = source.module();
         let Some((name, parent)) = module.split_last() else {

@@ -46,9 +46,10 @@ impl Source {
         self.path.strip_prefix("src/")?.split('/').next()
     }
 
-    /// Returns true if the file's crate must not use clocks, sockets, files or threads.
+    /// Returns true if the file's crate must not use clocks, sockets, files or threads. Its build script may.
     pub fn is_pure(&self) -> bool {
-        self.crate_name().is_some_and(|name| !["os", "server", "tools", "bin"].contains(&name))
+        !self.path.ends_with("/build.rs")
+            && self.crate_name().is_some_and(|name| !["os", "server", "tools", "bin"].contains(&name))
     }
 
     /// Returns the file's module path, such as `["store", "ds", "table"]`. It is empty outside `src/`.

@@ -9,6 +9,9 @@ use redstart_base::resp::reader::{self, Element};
 
 /// A value inside this many tables is not shown, which also ends cycles.
 const MAX_DEPTH: usize = 10;
+/// Once the text has this many bytes, the remaining entries of tables are left out. Tables can share their elements, so
+/// a small value can have an endless text.
+const MAX_LEN: usize = 1024 * 1024;
 
 /// Appends a Lua value, without running metamethods.
 pub fn value(lua: &Lua, out: &mut Vec<u8>, shown: &Value) {
@@ -59,6 +62,10 @@ impl ValueWriter<'_> {
         for (index, (key, value)) in entries().enumerate() {
             if index > 0 {
                 self.text("; ");
+            }
+            if self.out.len() >= MAX_LEN {
+                self.text("...");
+                break;
             }
             if !is_list {
                 self.text("[");
@@ -158,6 +165,12 @@ mod tests {
         assert_eq!(shown(&nested(9, "1")), nested(9, "1"));
         assert_eq!(shown(&nested(10, "1")), too_deep);
         assert_eq!(shown("local t = {} t[1] = t return t"), too_deep);
+    }
+
+    #[test]
+    fn debugger_cuts_the_text_of_repeated_tables() {
+        let text = shown("local t = {} for i = 1, 100 do t[i] = t end return t");
+        assert!(text.len() < MAX_LEN + 1000 && text.ends_with("; ...}"), "{} bytes", text.len());
     }
 
     #[test]

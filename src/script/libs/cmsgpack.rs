@@ -15,8 +15,10 @@ use std::os::raw::c_int;
 use mlua::{Lua, Table, Value, ffi};
 
 use super::MAX_OUTPUT_LEN;
+use crate::expansion::ValueBudget;
 use crate::raw::{
-    CFunctionEntry, LuaBuffer, StepBudget, bytes_at, raise_error, raise_formatted, register_functions, string,
+    CFunctionEntry, LuaBuffer, StepBudget, bytes_at, push_string, raise_error, raise_formatted, register_functions,
+    string,
 };
 
 const MAX_NESTING: usize = 16;
@@ -47,7 +49,7 @@ unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
         if ffi::lua_checkstack(state, arg_count) == 0 {
             return ffi::luaL_argerror(state, 0, c"Too many arguments for MessagePack pack.".as_ptr());
         }
-        let mut packer = Packer { state, out: LuaBuffer::new(state) };
+        let mut packer = Packer { state, values: ValueBudget::new(state), out: LuaBuffer::new(state) };
         for at in 1..=arg_count {
             ffi::lua_pushvalue(state, at);
             packer.value(0);
@@ -60,6 +62,7 @@ unsafe extern "C-unwind" fn pack(state: *mut ffi::lua_State) -> c_int {
 
 struct Packer {
     state: *mut ffi::lua_State,
+    values: ValueBudget,
     out: LuaBuffer,
 }
 
@@ -73,6 +76,9 @@ impl Packer {
             self.out.steps.spend_or_raise(8);
             if self.out.len > MAX_OUTPUT_LEN {
                 raise_error(state, b"MessagePack output is too long");
+            }
+            if !self.values.take() {
+                raise_error(state, b"MessagePack input repeats the same tables too often");
             }
             match ffi::lua_type(state, -1) {
                 ffi::LUA_TSTRING => {
@@ -162,7 +168,7 @@ impl Packer {
             if is_array && max_index == count as i64 {
                 self.header(count, (0x90, 16), None, 0xdc);
                 for index in 1..=max_index {
-                    ffi::lua_rawgeti(state, -1, index);
+                    ffi::lua_rawgeti_(state, -1, index as c_int);
                     self.value(level + 1);
                     ffi::lua_settop(state, -2);
                 }
@@ -184,7 +190,7 @@ impl Packer {
 /// Returns `n` as an `i64` if it is an integer in range.
 fn exact_integer(n: f64) -> Option<i64> {
     const LIMIT: f64 = 9_223_372_036_854_775_808.0;
-    ((-LIMIT..LIMIT).contains(&n) && n.trunc() == n).then_some(n as i64)
+    ((-LIMIT..LIMIT).contains(&n) && n as i64 as f64 == n).then_some(n as i64)
 }
 
 /// # Safety
@@ -339,7 +345,7 @@ impl<'a> Unpacker<'a> {
         // SAFETY: one stack slot is free, and Lua copies the bytes.
         unsafe {
             let bytes = self.take(len);
-            ffi::lua_pushlstring(self.state, bytes.as_ptr().cast(), bytes.len());
+            push_string(self.state, bytes);
         }
     }
 

@@ -13,7 +13,7 @@ use redstart_base::num::{IntBuf, MAX_DECIMAL_LEN, format_i64};
 pub fn format_g(value: f64, precision: usize, buf: &mut [u8; 32]) -> &[u8] {
     let precision = precision.clamp(1, 14);
     let is_small = value.is_finite() && value.abs() < POWERS[precision];
-    if is_small && value.trunc() == value && !(value == 0.0 && value.is_sign_negative()) {
+    if is_small && value as i64 as f64 == value && !(value == 0.0 && value.is_sign_negative()) {
         let digits: &mut IntBuf =
             (&mut buf[..MAX_DECIMAL_LEN]).try_into().expect("the slice has exactly the length of an IntBuf");
         return format_i64(value as i64, digits);
@@ -208,7 +208,7 @@ mod tests {
         }
     }
 
-    /// Covers the integer path of `redstart_lua.h` and the inputs that it must leave to `strtod`.
+    /// Covers the integer path of `include/redstart/numbers.h` and the inputs that it must leave to `strtod`.
     #[test]
     fn lua_tonumber_matches_strtod() {
         let lua = mlua::Lua::new();
@@ -238,7 +238,7 @@ mod tests {
         }
     }
 
-    /// Covers the fast path for integers in `src/script/include/redstart_lua.h`.
+    /// Covers the fast path for integers in `include/redstart/numbers.h`.
     #[test]
     fn lua_concatenation_formats_numbers_like_printf() {
         let lua = mlua::Lua::new();

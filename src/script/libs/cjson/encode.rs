@@ -10,6 +10,7 @@ use std::os::raw::{c_int, c_void};
 use mlua::ffi;
 
 use super::{ARRAY_MARK, ARRAY_METATABLE, NonFinite, Settings, begin_conversion};
+use crate::expansion::ValueBudget;
 use crate::libs::{MAX_OUTPUT_LEN, format_g};
 use crate::raw::{LuaBuffer, bytes_at, push_string, raise_formatted, type_name};
 
@@ -61,7 +62,8 @@ pub unsafe extern "C-unwind" fn encode(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: an `Encoder` needs no dropping.
     unsafe {
         let settings = begin_conversion(state);
-        let mut encoder = Encoder { state, settings, array_metatable: None, out: LuaBuffer::new(state) };
+        let values = ValueBudget::new(state);
+        let mut encoder = Encoder { state, settings, values, array_metatable: None, out: LuaBuffer::new(state) };
         ffi::lua_pushvalue(state, 1);
         encoder.value(0);
         encoder.check_len(0);
@@ -73,6 +75,7 @@ pub unsafe extern "C-unwind" fn encode(state: *mut ffi::lua_State) -> c_int {
 struct Encoder {
     state: *mut ffi::lua_State,
     settings: Settings,
+    values: ValueBudget,
     /// The address of the array metatable, once a table with a metatable has needed it.
     array_metatable: Option<*const c_void>,
     out: LuaBuffer,
@@ -87,7 +90,12 @@ impl Encoder {
         unsafe {
             self.out.steps.spend_or_raise(STEPS_PER_VALUE);
             self.check_len(0);
-            match ffi::lua_type(state, -1) {
+            let kind = ffi::lua_type(state, -1);
+            // The gaps of a sparse array take no heap space, so only the length of the output limits them.
+            if kind != ffi::LUA_TNIL && !self.values.take() {
+                raise_formatted(state, format_args!("Cannot serialise, the same tables are repeated too often"));
+            }
+            match kind {
                 ffi::LUA_TSTRING => self.string(bytes_at(state, -1)),
                 ffi::LUA_TNUMBER => self.number(ffi::lua_tonumber(state, -1)),
                 ffi::LUA_TTABLE => self.table(depth + 1),
@@ -95,7 +103,7 @@ impl Encoder {
                 ffi::LUA_TBOOLEAN => self.out.push(b"false"),
                 ffi::LUA_TNIL => self.out.push(b"null"),
                 ffi::LUA_TLIGHTUSERDATA if ffi::lua_touserdata(state, -1).is_null() => self.out.push(b"null"),
-                kind => self.refuse(kind, "type not supported"),
+                _ => self.refuse(kind, "type not supported"),
             }
             ffi::lua_pop(state, 1);
         }
