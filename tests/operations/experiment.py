@@ -52,7 +52,7 @@ def _with_fencing_state(promise: Promise, deployment: Deployment) -> Promise:
 
 
 def _repeat_failed_saves(deployment: Deployment) -> None:
-    """The manual has the administrator run BGSAVE after the repair of a disk. A replica's own retry can take minutes."""
+    """The manual has the administrator run BGSAVE after the repair of a disk. Not every server retries soon."""
     for server in deployment.data_servers():
         info = server.fields("INFO", "persistence", "replication")
         if (info["role"], info["rdb_last_bgsave_status"], info["rdb_bgsave_in_progress"]) == ("slave", "err", "0"):

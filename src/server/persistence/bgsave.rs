@@ -53,7 +53,6 @@ impl Server {
             return Ok(());
         };
         self.persistence.rdb_saves += 1;
-        self.persistence.last_bgsave_try = super::monotonic_secs();
         let target = self.persistence.aof.snapshot_target(&self.config, self.exec.dirty);
         match self.fork_child(&no_open_unit, CHILD_LABELS, move |srv: &Server, reporter| save(srv, &target, reporter)) {
             Ok((pid, reports)) => {

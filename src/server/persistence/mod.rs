@@ -38,11 +38,8 @@ use super::exec::checks::SlowPathFlags;
 use crate::exec::execution_unit::Deferred;
 pub use redstart_coordination::repl::freshness::DataSource;
 
-/// Seconds to wait after a failed snapshot before a due save point triggers another attempt.
+/// Seconds to wait after a failed snapshot before the next attempt.
 const RETRY_DELAY: u64 = 5;
-/// Maximum number of times that the delay before retrying a failed snapshot doubles. This backoff applies when no save
-/// point is due but writes are being rejected.
-const MAX_BACKOFF_DOUBLINGS: u32 = 6;
 
 fn monotonic_secs() -> u64 {
     clock::monotonic_ns() / 1_000_000_000
@@ -59,12 +56,10 @@ pub struct Persistence {
     pub rdb_last_save_time: i64,
     /// True if the last background save succeeded, or a SAVE has succeeded since.
     pub last_bgsave_ok: bool,
-    /// Number of consecutive failed background saves.
-    failures: u32,
-    /// Times of the last successful save and the last BGSAVE attempt, in monotonic seconds. With wall clock times,
+    /// Times of the last successful save and the last failed BGSAVE, in monotonic seconds. With wall clock times,
     /// setting the clock back would suspend save points.
     last_save: u64,
-    last_bgsave_try: u64,
+    last_failure: u64,
     /// Duration of the last background save, or -1 if there has been none.
     pub rdb_last_bgsave_time_sec: i64,
     /// Number of foreground and background saves started since startup.
@@ -106,9 +101,8 @@ impl Persistence {
             bgsave_scheduled: false,
             rdb_last_save_time: now.secs(),
             last_bgsave_ok: true,
-            failures: 0,
             last_save: monotonic_secs(),
-            last_bgsave_try: 0,
+            last_failure: 0,
             rdb_last_bgsave_time_sec: -1,
             rdb_saves: 0,
             rdb_last_cow_size: 0,
@@ -135,12 +129,12 @@ impl Persistence {
     fn record_save_success(&mut self) {
         self.rdb_last_save_time = clock::wall_us() / 1_000_000;
         self.last_save = monotonic_secs();
-        (self.last_bgsave_ok, self.failures) = (true, 0);
+        self.last_bgsave_ok = true;
     }
 
     /// Records a failed background save.
     fn record_save_failure(&mut self) {
-        (self.last_bgsave_ok, self.failures) = (false, self.failures + 1);
+        (self.last_bgsave_ok, self.last_failure) = (false, monotonic_secs());
     }
 
     /// Returns false while a child runs, or an update of the AOF manifest that precedes or follows one.
@@ -226,8 +220,7 @@ impl Server {
     fn save_if_due(&mut self) {
         let now = monotonic_secs();
         let state = &self.persistence;
-        let since_last_try = now - state.last_bgsave_try;
-        if !state.last_bgsave_ok && since_last_try <= RETRY_DELAY {
+        if !state.last_bgsave_ok && now - state.last_failure <= RETRY_DELAY {
             return;
         }
         let since_last_save = now - state.last_save;
@@ -235,9 +228,7 @@ impl Server {
             self.config.save.iter().find(|point| self.exec.dirty >= point.changes && since_last_save > point.seconds);
         if let Some(point) = due {
             log::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
-        } else if self.persistence.snapshot_error_blocks_writes(&self.config)
-            && since_last_try > RETRY_DELAY << state.failures.min(MAX_BACKOFF_DOUBLINGS)
-        {
+        } else if self.persistence.snapshot_error_blocks_writes(&self.config) {
             log::info!("Writes are rejected because the last snapshot failed. Retrying the save...");
         } else if !state.bgsave_scheduled {
             return;

@@ -72,3 +72,15 @@ fn failed_bgsave_is_retried() {
     assert_eq!(client.call(&["CONFIG", "SET", "rdb-key-save-delay", "0"]), status("OK"));
     wait_until("writes to be accepted again", || client.call(&["SET", "k", "v"]) == status("OK"));
 }
+
+/// With a delay that doubles, the wait for the fourth retry would exceed the harness's limit.
+#[test]
+#[ignore = "slow"]
+fn retries_of_a_failing_bgsave_do_not_slow_down() {
+    let (server, mut client) = start_with_slow_save("3600 1");
+    std::fs::create_dir_all(server.dir.join("dump.rdb/entry")).unwrap();
+    client.call(&["BGSAVE"]);
+    for retries in 1..=4 {
+        wait_until("the next retry", || server.log().matches("Retrying the save").count() >= retries);
+    }
+}
