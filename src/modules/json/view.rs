@@ -89,7 +89,7 @@ impl<'a> JsonRef<'a> {
             Storage::Packed(bytes) => visit(bytes),
             Storage::Tree(tree) => {
                 visit(&[packed::UNUSED_TAG, tree.kind as u8]);
-                visit(&tree.items.len().to_le_bytes());
+                visit(&(tree.items.len() as u64).to_le_bytes());
                 tree.items.for_each_block(visit);
             }
         }

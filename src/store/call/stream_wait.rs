@@ -2,7 +2,7 @@
 //!
 //! A stream stays when its entries have been read, so a write would otherwise run the command of every blocked client.
 
-use std::sync::Arc;
+use redstart_base::shared_bytes::SharedBytes;
 
 #[derive(Debug)]
 pub enum StreamWait {
@@ -11,7 +11,7 @@ pub enum StreamWait {
     /// An entry that the consumer's group has not delivered yet.
     Undelivered {
         /// The group's name followed by the consumer's. All keys of a command share it.
-        names: Arc<[u8]>,
+        names: SharedBytes,
         group_len: usize,
         /// The index at which the group last had the consumer. It only saves a search, and may be wrong.
         consumer_hint: u32,

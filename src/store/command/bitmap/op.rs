@@ -38,6 +38,9 @@ pub(crate) const BITOP: DataCommand = Command::new(
 /// The number of bytes of the result that are computed at a time. A compressed string fits in one block, so it is
 /// decompressed only once.
 const BLOCK: usize = 32 * 1024;
+
+/// One BITOP command, as its operation and its sources.
+type Step<'a> = (&'static str, Vec<&'a [u8]>);
 /// A result of up to this many bytes is cheaper to propagate than the commands that compute it.
 const MAX_PROPAGATED_RESULT: usize = 256;
 
@@ -139,9 +142,9 @@ impl Operation {
         result
     }
 
-    /// Returns BITOP commands of Redis 7.0, each as its operation and sources, that leave the result of this newer
-    /// operation in `target`. Returns `None` if that would need a temporary key.
-    fn older_steps<'a>(self, target: &'a [u8], sources: &[&'a [u8]]) -> Option<Vec<(&'static str, Vec<&'a [u8]>)>> {
+    /// Returns BITOP commands of Redis 7.0 that leave the result of this newer operation in `target`.
+    /// Returns `None` if that would need a temporary key.
+    fn older_steps<'a>(self, target: &'a [u8], sources: &[&'a [u8]]) -> Option<Vec<Step<'a>>> {
         let (first, others) = (&sources[..1], &sources[1..]);
         // The first step reads only sources. Each later step combines the target with some sources.
         let steps: &[(&str, &[&[u8]])] = match (self, sources.len()) {

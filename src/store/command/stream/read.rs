@@ -7,12 +7,11 @@
 //!
 //! Counterpart in C Redis: `xreadCommand`, `streamReplyWithRange`, `serveClientsBlockedOnStreamKey`.
 
-use std::sync::Arc;
-
 use redstart_base::millis::Millis;
 use redstart_base::num;
 use redstart_base::resp::reply::Deferred;
 use redstart_base::resp::{Argv, Proto, ReplyBuf};
+use redstart_base::shared_bytes::SharedBytes;
 
 use super::{
     CONSUMER_CREATED, INVALID_ID, id_arg, lookup_with_stats, replicate_pending, reply_contents, reply_entry, reply_id,
@@ -610,7 +609,7 @@ fn stream_waits(options: &Options<'_>, from: &[ReadFrom]) -> Vec<StreamWait> {
     if options.claim.is_some() {
         return Vec::new();
     }
-    let member = options.member.map(|(group, consumer)| (Arc::<[u8]>::from([group, consumer].concat()), group.len()));
+    let member = options.member.map(|(group, consumer)| (SharedBytes::new([group, consumer].concat()), group.len()));
     let wait = |from: &ReadFrom| match *from {
         ReadFrom::After(StreamId { ms, seq }) => Some(StreamWait::EntryAfter { ms, seq }),
         ReadFrom::New => {

@@ -58,7 +58,7 @@ fn expiry_visits_the_due_databases_when_a_pause_ends() {
 fn expiry_visits_idle_databases_periodically_and_when_the_clock_is_set_back() {
     let mut ks = idle_databases();
     for n in 0..MANY_EXPIRE_TIMES {
-        ks.insert(DbId(150), &n.to_le_bytes(), NewValue::Int(1), Expire::At(START.plus(3_000_000)), 0, START);
+        ks.insert(DbId(150), n.to_string().as_bytes(), NewValue::Int(1), Expire::At(START.plus(3_000_000)), 0, START);
     }
     run_expiry(&mut ks, START);
     assert_eq!(run_expiry(&mut ks, START.plus(LARGE_VISIT_MS)), INITIAL_DATABASES + 1);

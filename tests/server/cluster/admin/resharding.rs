@@ -197,7 +197,7 @@ fn reshard_first_slot(cluster: &Cluster) -> String {
     format!("--cluster reshard {entry} --cluster-from {from} --cluster-to {to} --cluster-slots 1 --cluster-yes")
 }
 
-/// Gives the first master a base file that lists its slots.
+/// Gives a node a base file that lists its shard's slots.
 fn rewrite_aof(cluster: &Cluster, index: usize) {
     cluster[index].run("BGREWRITEAOF");
     cluster.wait("the rewrite ends", || {
