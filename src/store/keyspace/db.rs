@@ -114,7 +114,8 @@ impl Db {
 
     /// Returns how long the oldest expired key has been waiting for deletion, in ms.
     pub fn expire_lag(&self, now: Millis) -> i64 {
-        self.wheel.lag(now)
+        // Active expiry does not wake up for a wheel that has only stale records.
+        if self.volatile == 0 { 0 } else { self.wheel.lag(now) }
     }
 
     /// Returns true if the timing wheels for key expiry and hash field expiry are both empty, even of stale records.

@@ -67,6 +67,19 @@ fn expiry_visits_idle_databases_periodically_and_when_the_clock_is_set_back() {
 }
 
 #[test]
+fn deleted_key_causes_no_expiry_lag() {
+    let mut ks = Keyspace::new(32, 1);
+    let db = ks.database(20).unwrap();
+    ks.insert(db, b"data", NewValue::Int(1), Expire::Clear, 0, START);
+    ks.insert(db, b"lock", NewValue::Int(1), Expire::At(START.plus(200)), 0, START);
+    drop(ks.remove(db, b"lock", Removal::Deleted));
+    for now in [START, START.plus(5_000)] {
+        run_expiry(&mut ks, now);
+        assert_eq!(ks.db(db).expire_lag(now), 0);
+    }
+}
+
+#[test]
 fn cron_visits_only_databases_with_periodic_work() {
     let mut ks = idle_databases();
     ks.set_fork_child_active(true);
