@@ -71,6 +71,26 @@ fn compression_converts_existing_values_in_both_directions() {
     assert_eq!(digest(&mut client), before);
 }
 
+/// Repeated writes would make the key hot, which leaves its value uncompressed.
+#[test]
+fn field_ttl_commands_that_change_nothing_leave_a_hash_compressed() {
+    let server = Server::with_config(&format!("{PLAIN}value-compression yes\n"));
+    let mut client = server.client();
+    let mut rng = Rng::new(0);
+    let sets: Vec<_> = (0..KEYS).map(|n| request(&format!("HSET {n} text {}", value(1, &mut rng)))).collect();
+    run(&mut client, &sets);
+    wait_until("the hash to be compressed", || memory_usage(&mut client, "7") < 300);
+    for line in [
+        "HGETEX 7 EX 1000 FIELDS 1 missing",
+        "HGETEX 7 PXAT 1 FIELDS 1 missing",
+        "HGETEX 7 PERSIST FIELDS 2 text missing",
+        "HPERSIST 7 FIELDS 2 text missing",
+    ] {
+        run(&mut client, &vec![request(line); 3]);
+        assert!(memory_usage(&mut client, "7") < 300, "{line}");
+    }
+}
+
 #[test]
 fn decompression_waits_at_maxmemory() {
     let server = Server::with_config(&format!("{PLAIN}value-compression yes\n"));

@@ -196,14 +196,14 @@ impl<'a> ExpireUpdate<'a> {
         existed
     }
 
-    /// Like `apply` for each field, but searches a small hash only once if it can.
+    /// Like `apply` for each field, but searches a small hash only once if it can. The time must not be in the past.
     pub(super) fn apply_all(&mut self, hash: &mut Hash, mut fields: &[&'a [u8]]) {
         while let [field, rest @ ..] = fields {
             let record = |field, old: Option<_>| {
                 self.fields.extend(old.map(|_| field));
                 true
             };
-            if !self.is_past && hash.try_set_expires_batched(fields, self.at, self.seed, record) {
+            if hash.try_set_expires_batched(fields, self.at, self.seed, record) {
                 return;
             }
             self.apply(hash, field);

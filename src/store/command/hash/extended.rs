@@ -110,16 +110,28 @@ fn hgetex(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     if let Some(update) = update.as_mut().filter(|update| update.is_past()) {
         // A repeated field must be reported as missing after its deletion.
         for field in fields {
-            reply_optional(call.reply, hash.as_ref().get(field));
-            update.apply(&mut hash, field);
+            let value = hash.as_ref().get(field);
+            reply_optional(call.reply, value);
+            if value.is_some() {
+                update.apply(&mut hash, field);
+            }
         }
     } else {
         let mut lookup = Lookup::new(hash.as_ref(), fields.len(), seed);
-        fields.clone().for_each(|field| reply_optional(call.reply, lookup.get(field)));
-        if let Some(update) = &mut update {
-            update.apply_all(&mut hash, &fields.collect::<Vec<_>>());
-        } else if time.has_keyword {
-            persisted.extend(fields.filter(|field| hash.set_expire(field, None, seed)));
+        let changes_ttls = update.is_some() || time.has_keyword;
+        let mut found = Vec::with_capacity(if changes_ttls { fields.len() } else { 0 });
+        for field in fields {
+            let value = lookup.get(field);
+            reply_optional(call.reply, value);
+            if value.is_some() && changes_ttls {
+                found.push(field);
+            }
+        }
+        // A mutable borrow makes the guard store the hash again, so it must wait for a field that changes.
+        if let Some(update) = update.as_mut().filter(|_| !found.is_empty()) {
+            update.apply_all(&mut hash, &found);
+        } else if let Some(first) = found.iter().position(|field| hash.as_ref().expire_at(field).is_some()) {
+            persisted.extend(found.into_iter().skip(first).filter(|field| hash.set_expire(field, None, seed)));
         }
     }
     let is_empty = hash.is_empty();

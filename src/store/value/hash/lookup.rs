@@ -47,6 +47,10 @@ impl<'a> Lookup<'a> {
     pub fn expire_at(&mut self, field: &[u8]) -> Option<Option<Millis>> {
         match self {
             Lookup::Hash(HashRef::ListpackEx(listpack)) => listpack.entry(field).map(|(_, at)| at),
+            Lookup::Hash(hash @ HashRef::Table(_)) => {
+                let at = hash.expire_at(field);
+                (at.is_some() || hash.contains(field)).then_some(at)
+            }
             Lookup::Hash(hash) => hash.contains(field).then(|| hash.expire_at(field)),
             Lookup::Pairs(index) => index.find(Elem::parse(field)).map(|_| None),
             Lookup::ListpackEx(listpack, index) => listpack.entry_at(index.find(Elem::parse(field))?).map(|(_, at)| at),
