@@ -15,7 +15,6 @@
 use std::io::Read;
 
 use redstart_base::millis::Millis;
-use redstart_base::num::MAX_DECIMAL_LEN;
 
 use super::{
     DUPLICATE_ELEMENTS, ODD_ELEMENT_COUNT, PackedEncoding, check_element, initial_capacity, listpack, packed_groups,
@@ -25,7 +24,7 @@ use crate::ds::element::Elem;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::packed::ParseResult;
-use crate::rdb::source::{Result, Source};
+use crate::rdb::source::{RdbString, Result, Source};
 use crate::value::hash::HashBuilder;
 use crate::value::{DupFilter, Hash, Limits};
 
@@ -37,11 +36,11 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
     }
     let encoding = match code {
         kind::HASH => {
-            let (count, mut field, mut digits) = (source.count()?, Vec::new(), [0; MAX_DECIMAL_LEN]);
+            let (count, mut field) = (source.count()?, Vec::new());
             let mut hash = HashBuilder::new(initial_capacity(count), limits);
             for _ in 0..count {
                 source.string()?.store(&mut field);
-                let is_new = hash.add(Elem::Str(&field), Elem::Str(source.string()?.bytes(&mut digits)), None, limits);
+                let is_new = hash.add(Elem::Str(&field), as_elem(&source.string()?), None, limits);
                 check_element(source, VALUE, require_unique(is_new))?;
             }
             return Ok(hash.finish());
@@ -85,7 +84,6 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
     if matches!(code, kind::HASH_EXPIRING_LISTPACK | kind::HASH_EXPIRING_ABSOLUTE_LISTPACK) {
         return from_listpack_ex(source, &listpack_limits(limits));
     }
-    let mut digits = [0; MAX_DECIMAL_LEN];
     let mut field = Vec::new();
     let count = source.count()?;
     let mut hash = HashBuilder::new(initial_capacity(count), limits);
@@ -101,7 +99,7 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
                 .ok_or(INVALID_EXPIRE_TIME),
         };
         let value = source.string()?;
-        let fault = expire_at.and_then(|at| add(&mut hash, &field, value.bytes(&mut digits), at, limits));
+        let fault = expire_at.and_then(|at| add(&mut hash, &field, as_elem(&value), at, limits));
         drop(value);
         check_element(source, VALUE, fault)?;
     }
@@ -120,7 +118,7 @@ pub(super) fn decode_valkey<R: Read>(source: &mut Source<R>, limits: &Limits) ->
             at @ 0.. => Ok(Some(at)),
             _ => Err(INVALID_EXPIRE_TIME),
         };
-        let fault = expire_at.and_then(|at| add(&mut hash, &field, &value, at, limits));
+        let fault = expire_at.and_then(|at| add(&mut hash, &field, Elem::Str(&value), at, limits));
         fault.or_else(|reason| source.fail(Kind::BadValue(reason)))?;
     }
     Ok(hash.finish())
@@ -140,6 +138,22 @@ fn from_listpack_ex<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<
     source.fail(Kind::BadValue("the last field of a hash has no expire time"))
 }
 
-fn add(hash: &mut HashBuilder, field: &[u8], value: &[u8], expire_at: Option<i64>, limits: &Limits) -> ParseResult<()> {
-    require_unique(hash.add(Elem::Str(field), Elem::Str(value), expire_at.map(Millis), limits))
+fn add(
+    hash: &mut HashBuilder,
+    field: &[u8],
+    value: Elem<'_>,
+    expire_at: Option<i64>,
+    limits: &Limits,
+) -> ParseResult<()> {
+    require_unique(hash.add(Elem::Str(field), value, expire_at.map(Millis), limits))
+}
+
+/// Keeps an integer as a number, because a listpack would parse its digits again.
+#[inline]
+fn as_elem<'s>(string: &'s RdbString<'_>) -> Elem<'s> {
+    match string {
+        RdbString::Int(value) => Elem::Int(*value),
+        RdbString::Slice(bytes) => Elem::Str(bytes),
+        RdbString::Buffer(bytes) => Elem::Str(bytes),
+    }
 }

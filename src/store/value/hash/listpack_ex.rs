@@ -115,21 +115,22 @@ impl Head {
 impl ListpackEx {
     /// Converts a listpack of field-value pairs. `expires` lists the expire times by ascending field index.
     pub(super) fn from_pairs(pairs: ForwardListpackRef<'_>, expires: &[(usize, Millis)]) -> ListpackEx {
-        let mut pack = ForwardListpack::with_capacity(pairs.byte_len() + pairs.len() / 2 + 2 * Head::LEN);
         let bound = expires.iter().map(|(_, at)| *at).min().unwrap_or(NEVER);
         let head = Head { bound, record: None, is_late: false, lag: 0 };
+        let fields = pairs.len() / 2;
+        let time_bytes = expires.iter().fold(fields, |sum, (_, at)| sum + encoded_len(head.pack(Some(*at))) - 1);
+        let mut pack = ForwardListpack::with_capacity(pairs.byte_len() + time_bytes + 2 * Head::LEN);
         head.write(&mut pack);
         let mut expires = expires.iter().peekable();
-        for (i, (_, elem)) in pairs.iter().enumerate() {
-            pack.push_elem(elem);
-            if i % 2 == 1 {
-                pack.push_elem(head.pack(expires.next_if(|(number, _)| *number == i / 2).map(|(_, at)| *at)));
-            }
+        let mut field = pairs.first().unwrap_or(pairs.end());
+        for i in 0..fields {
+            let end = pairs.next(field).and_then(|value| pairs.next(value)).unwrap_or(pairs.end());
+            pack.copy_pair(pairs, field, end);
+            pack.push_elem(head.pack(expires.next_if(|(number, _)| *number == i).map(|(_, at)| *at)));
+            field = end;
         }
         if bound != NEVER {
-            // Only one byte per expire time was reserved, so the buffer's capacity may have doubled. Shrink it, but
-            // leave space for the header to grow when the hash is added to the timing wheel; otherwise the capacity
-            // would double again.
+            // Leave just enough space for the header to grow when the hash is added to the timing wheel.
             let mut bytes = pack.into_bytes();
             bytes.reserve_exact(Head::LEN);
             bytes.shrink_to(bytes.len() + Head::LEN);
