@@ -410,7 +410,12 @@ impl<'a> ListpackExRef<'a> {
 
     /// Returns the earliest expire time, even if it has passed. Scans all fields.
     pub(super) fn first_expire(self) -> Option<Millis> {
-        ListpackExRef::new(self.bytes()).iter().filter_map(|(_, _, expire_at)| expire_at).min()
+        let mut first: Option<Millis> = None;
+        self.find_by_expire(|_, expire_at| {
+            first = first.into_iter().chain(expire_at).min();
+            false
+        });
+        first
     }
 
     /// Returns a lower bound on the expire times. See `HashRef::expire_lower_bound`.
