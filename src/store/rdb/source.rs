@@ -21,6 +21,7 @@ use super::error::{RdbError, RdbErrorKind};
 use super::format::{len, string_enc};
 use super::input::{Input, Observed, OnRead};
 use super::{OWNED_FROM, RdbErrorKind as Kind};
+use crate::ds::element::Elem;
 
 /// Buffer size: large enough to keep system calls rare, and small enough to still be in the CPU cache when it is
 /// checksummed.
@@ -60,6 +61,16 @@ impl RdbString<'_> {
             RdbString::Int(value) => num::format_i64(*value, digits),
             RdbString::Slice(bytes) => bytes,
             RdbString::Buffer(bytes) => bytes,
+        }
+    }
+
+    /// Returns the string as an element, without formatting an integer.
+    #[inline]
+    pub fn as_elem(&self) -> Elem<'_> {
+        match self {
+            RdbString::Int(value) => Elem::Int(*value),
+            RdbString::Slice(bytes) => Elem::Str(bytes),
+            RdbString::Buffer(bytes) => Elem::Str(bytes),
         }
     }
 

@@ -24,7 +24,7 @@ use crate::ds::element::Elem;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
 use crate::rdb::packed::ParseResult;
-use crate::rdb::source::{RdbString, Result, Source};
+use crate::rdb::source::{Result, Source};
 use crate::value::hash::HashBuilder;
 use crate::value::{DupFilter, Hash, Limits};
 
@@ -40,7 +40,7 @@ pub(super) fn decode<R: Read>(source: &mut Source<R>, code: u8, limits: &Limits)
             let mut hash = HashBuilder::new(initial_capacity(count), limits);
             for _ in 0..count {
                 source.string()?.store(&mut field);
-                let is_new = hash.add(Elem::Str(&field), as_elem(&source.string()?), None, limits);
+                let is_new = hash.add(Elem::Str(&field), source.string()?.as_elem(), None, limits);
                 check_element(source, VALUE, require_unique(is_new))?;
             }
             return Ok(hash.finish());
@@ -99,7 +99,7 @@ pub(super) fn decode_expiring<R: Read>(source: &mut Source<R>, code: u8, limits:
                 .ok_or(INVALID_EXPIRE_TIME),
         };
         let value = source.string()?;
-        let fault = expire_at.and_then(|at| add(&mut hash, &field, as_elem(&value), at, limits));
+        let fault = expire_at.and_then(|at| add(&mut hash, &field, value.as_elem(), at, limits));
         drop(value);
         check_element(source, VALUE, fault)?;
     }
@@ -146,14 +146,4 @@ fn add(
     limits: &Limits,
 ) -> ParseResult<()> {
     require_unique(hash.add(Elem::Str(field), value, expire_at.map(Millis), limits))
-}
-
-/// Keeps an integer as a number, because a listpack would parse its digits again.
-#[inline]
-fn as_elem<'s>(string: &'s RdbString<'_>) -> Elem<'s> {
-    match string {
-        RdbString::Int(value) => Elem::Int(*value),
-        RdbString::Slice(bytes) => Elem::Str(bytes),
-        RdbString::Buffer(bytes) => Elem::Str(bytes),
-    }
 }

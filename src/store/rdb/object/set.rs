@@ -7,12 +7,11 @@ use std::io::Read;
 use redstart_base::num::MAX_DECIMAL_LEN;
 
 use super::{PackedEncoding, check_element, initial_capacity, parse_groups, require_unique};
-use crate::ds::element::Elem;
 use crate::ds::intset::Intset;
 use crate::ds::listpack::Reader;
 use crate::rdb::RdbErrorKind as Kind;
 use crate::rdb::format::kind;
-use crate::rdb::source::{RdbString, Result, Source};
+use crate::rdb::source::{Result, Source};
 use crate::value::{DupFilter, Limits, Set};
 
 const VALUE: &str = "Set";
@@ -36,11 +35,7 @@ fn from_strings<R: Read>(source: &mut Source<R>, limits: &Limits) -> Result<Set>
     let (mut set, mut seen) = (None, DupFilter::new(expected.min(limits.set_max_listpack_entries)));
     for _ in 0..count {
         let text = source.string()?;
-        let member = match &text {
-            RdbString::Int(value) => Elem::Int(*value),
-            RdbString::Slice(bytes) => Elem::Str(bytes),
-            RdbString::Buffer(bytes) => Elem::Str(bytes),
-        };
+        let member = text.as_elem();
         let set = set.get_or_insert_with(|| Set::sized_like(member, expected, limits));
         let is_new = set.fill(member, &mut seen, limits);
         drop(text);
