@@ -107,16 +107,26 @@ impl Stream {
     /// Returns a function that tests whether an id is pending in some group. The ids must be passed in ascending order,
     /// so that the function can step through each PEL instead of searching it.
     fn pending_test(&self) -> impl FnMut(&StreamId) -> bool {
-        let lists = self.groups().values().map(Group::pending).filter(|list| !list.is_empty());
-        let mut cursors: Vec<_> = lists.map(|list| (list, list.range(..).peekable())).collect();
-        move |id| {
-            cursors.iter_mut().any(|(list, cursor)| {
+        let mut unopened = self.groups().values().map(Group::pending).filter(|list| !list.is_empty());
+        let mut cursors = Vec::new();
+        move |id: &StreamId| {
+            let mut at = 0;
+            loop {
+                // Open a cursor only when an id needs it, because most trims test few ids or none.
+                if at == cursors.len() {
+                    let Some(list) = unopened.next() else { return false };
+                    cursors.push((list, list.range(*id..).peekable()));
+                }
+                let (list, cursor) = &mut cursors[at];
                 // Search past any number of lower ids, such as those of deleted entries.
                 if cursor.peek().is_some_and(|(pending, _)| *pending < id) {
                     *cursor = list.range(*id..).peekable();
                 }
-                cursor.next_if(|(pending, _)| *pending == id).is_some()
-            })
+                if cursor.next_if(|(pending, _)| *pending == id).is_some() {
+                    return true;
+                }
+                at += 1;
+            }
         }
     }
 
@@ -145,7 +155,7 @@ impl Stream {
 
     fn trim_acknowledged(&mut self, threshold: TrimThreshold, limit: u64) -> Trimmed {
         let most = self.most_to_trim(threshold, limit);
-        if most == 0 {
+        if most == 0 || self.ids_below(threshold, StreamId::MAX).next().is_none() {
             return Trimmed::default();
         }
         let to_delete: Vec<StreamId> = self.unreferenced_ids(threshold).take(most).collect();
