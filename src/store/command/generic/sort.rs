@@ -211,22 +211,26 @@ struct Elements {
     has_lenient_weight: bool,
 }
 
-#[derive(Clone)]
 struct Item {
     element: Range<usize>,
-    weight: f64,
-    /// Whether the element is an integer, in which case `weight` starts as its value.
-    is_int: bool,
-    by: Option<Range<usize>>,
+    key: SortKey,
+}
+
+enum SortKey {
+    /// The key is not computed yet, or the BY value does not exist.
+    Missing,
+    /// The key of a numeric sort. An integer element starts with its value as the weight.
+    Weight(f64),
+    /// The key of an ALPHA sort, as a range of `Elements::by`.
+    Text(Range<usize>),
 }
 
 impl Elements {
     fn push(&mut self, element: Elem<'_>) {
         let start = self.bytes.len();
         element.write_to(&mut self.bytes);
-        let int = element.as_int();
-        let (weight, is_int) = (int.unwrap_or(0) as f64, int.is_some());
-        self.items.push(Item { element: start..self.bytes.len(), weight, is_int, by: None });
+        let key = element.as_int().map_or(SortKey::Missing, |int| SortKey::Weight(int as f64));
+        self.items.push(Item { element: start..self.bytes.len(), key });
     }
 
     fn bytes_of(&self, item: &Item) -> &[u8] {
@@ -246,15 +250,14 @@ impl Elements {
         let mut value = Vec::new();
         for i in 0..self.items.len() {
             let item = &mut self.items[i];
-            if item.is_int && options.by.is_none() && !options.alpha {
+            if matches!(item.key, SortKey::Weight(_)) && options.by.is_none() && !options.alpha {
                 continue;
             }
-            item.weight = 0.0;
+            item.key = SortKey::Missing;
             let element = item.element.clone();
             value.clear();
             let bytes = match options.by {
                 Some(pattern) if pattern.look_up(ks, call, &self.bytes[element.clone()], store, &mut value) => &value,
-                // An element without a BY value keeps weight 0.
                 Some(_) => continue,
                 None => &self.bytes[element],
             };
@@ -264,12 +267,12 @@ impl Elements {
                     Some(sort_key) => sort_key(bytes, &mut self.by),
                     None => self.by.extend_from_slice(bytes),
                 }
-                self.items[i].by = Some(start..self.by.len());
+                self.items[i].key = SortKey::Text(start..self.by.len());
             } else {
                 let weight = weight(bytes);
                 all_are_numbers &= weight.is_some();
                 self.has_lenient_weight |= store && is_lenient(bytes);
-                self.items[i].weight = weight.unwrap_or(0.0);
+                self.items[i].key = weight.map_or(SortKey::Missing, SortKey::Weight);
             }
         }
         if all_are_numbers {
@@ -280,14 +283,20 @@ impl Elements {
 
     /// Returns the string by which ALPHA sorts an item, or `None` if its BY value is missing.
     fn alpha_key(&self, item: &Item) -> Option<&[u8]> {
-        if self.has_sort_keys { item.by.clone().map(|range| &self.by[range]) } else { Some(self.bytes_of(item)) }
+        match &item.key {
+            _ if !self.has_sort_keys => Some(self.bytes_of(item)),
+            SortKey::Text(range) => Some(&self.by[range.clone()]),
+            SortKey::Missing | SortKey::Weight(_) => None,
+        }
     }
 
     /// Returns the index of each item after an integer that abbreviates its sort key. Items with different
     /// abbreviations are in the order of those integers, so most comparisons need not read a string.
     fn abbreviate(&self, alpha: bool) -> Vec<(u64, usize)> {
         if !alpha {
-            return self.items.iter().map(|item| abbreviate_weight(item.weight)).zip(0..).collect();
+            // An element without a BY value has weight 0.
+            let weight = |item: &Item| if let SortKey::Weight(weight) = item.key { weight } else { 0.0 };
+            return self.items.iter().map(weight).map(abbreviate_weight).zip(0..).collect();
         }
         let shared = common_prefix_len(self.items.iter().filter_map(|item| self.alpha_key(item)));
         let abbreviated = |item| self.alpha_key(item).map_or(0, |key| abbreviate_string(&key[shared..]));
@@ -313,8 +322,8 @@ impl Elements {
         }
     }
 
-    /// Returns the items that have the `wanted` positions in the sorted order. The other items are only partitioned.
-    fn sorted(&self, wanted: Range<usize>, options: &Options<'_>) -> Vec<Item> {
+    /// Returns the indexes of the items that have the `wanted` positions in the sorted order.
+    fn sorted(&self, wanted: Range<usize>, options: &Options<'_>) -> Vec<usize> {
         if wanted.is_empty() {
             return Vec::new();
         }
@@ -329,13 +338,14 @@ impl Elements {
         if start > 0 {
             order[..end].select_nth_unstable_by(start, compare);
         }
-        let order = &mut order[start..end];
         // Only identical elements compare equal, so an unstable sort is sufficient.
-        order.sort_unstable_by(compare);
+        order[start..end].sort_unstable_by(compare);
+        order.truncate(end);
+        order.drain(..start);
         if options.descending {
             order.reverse();
         }
-        order.iter().map(|(_, i)| self.items[*i].clone()).collect()
+        order.into_iter().map(|(_, index)| index).collect()
     }
 }
 
@@ -404,11 +414,11 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
     let is_local = |pattern: &[u8]| !ks.settings.cluster || stays_in_slot(ks, call, pattern);
     let mut options = Options::parse(call.args, read_only, is_local)?;
     let (mut elements, wanted) = load(ks, call, &mut options)?;
-    let wanted = if options.unsorted {
-        &elements.items[wanted]
+    let wanted: Vec<usize> = if options.unsorted {
+        wanted.collect()
     } else {
         elements.compute_sort_keys(ks, call, &options)?;
-        &elements.sorted(wanted, &options)[..]
+        elements.sorted(wanted, &options)
     };
     let len = wanted.len() * options.get.len().max(1);
     let limits = ks.settings.limits;
@@ -417,8 +427,8 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
         call.reply.array(len);
     }
     let mut value = Vec::new();
-    for item in wanted {
-        let element = elements.bytes_of(item);
+    for index in wanted {
+        let element = elements.bytes_of(&elements.items[index]);
         if options.get.is_empty() && options.store.is_none() {
             call.reply.bulk(element);
             continue;
@@ -514,4 +524,15 @@ fn store(ks: &mut Keyspace, call: &mut Call<'_>, target: &[u8], result: List) {
         call.modified(target, event::DEL, 1);
     }
     call.reply.len_of(len);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sort_needs_at_most_56_bytes_of_bookkeeping_per_element() {
+        let elements = Elements { items: vec![Item { element: 0..0, key: SortKey::Missing }], ..Elements::default() };
+        assert!(size_of_val(&elements.items[0]) + size_of_val(&elements.abbreviate(true)[0]) <= 56);
+    }
 }
