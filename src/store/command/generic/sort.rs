@@ -189,6 +189,11 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
+    /// Returns true if elements with equal sort keys keep their original order, in both directions.
+    fn keeps_order_of_ties(&self) -> bool {
+        self.alpha && self.by.is_some() && !self.break_ties
+    }
+
     /// Returns the index range that LIMIT selects from a result of `len` elements.
     fn slice(&self, len: usize) -> Range<usize> {
         let most = len as i64;
@@ -303,9 +308,14 @@ impl Elements {
         self.items.iter().map(abbreviated).zip(0..).collect()
     }
 
-    /// Compares the items at two indexes, whose abbreviations are equal.
-    fn compare_in_full(&self, a: usize, b: usize, options: &Options<'_>) -> Ordering {
-        let (one, other) = (&self.items[a], &self.items[b]);
+    /// Compares two results of `abbreviate`.
+    #[inline]
+    fn compare(&self, a: (u64, usize), b: (u64, usize), options: &Options<'_>) -> Ordering {
+        a.0.cmp(&b.0).then_with(|| self.compare_in_full(&self.items[a.1], &self.items[b.1], options))
+    }
+
+    /// Compares two items whose abbreviations are equal.
+    fn compare_in_full(&self, one: &Item, other: &Item, options: &Options<'_>) -> Ordering {
         let by_element = || compare_bytes(self.bytes_of(one), self.bytes_of(other));
         if !options.alpha || !self.has_sort_keys {
             return by_element();
@@ -314,12 +324,7 @@ impl Elements {
             (Some(one), Some(other)) => compare_bytes(one, other),
             (one, other) => one.is_some().cmp(&other.is_some()),
         };
-        match (options.by.is_some() && !options.break_ties, options.descending) {
-            (false, _) => by_key.then_with(by_element),
-            // Ties keep their original order in both directions.
-            (true, false) => by_key.then(a.cmp(&b)),
-            (true, true) => by_key.then(b.cmp(&a)),
-        }
+        if options.keeps_order_of_ties() { by_key } else { by_key.then_with(by_element) }
     }
 
     /// Returns the indexes of the items that have the `wanted` positions in the sorted order.
@@ -329,23 +334,42 @@ impl Elements {
         }
         let len = self.items.len();
         let Range { start, end } = if options.descending { len - wanted.end..len - wanted.start } else { wanted };
-        let compare =
-            |a: &(u64, usize), b: &(u64, usize)| a.0.cmp(&b.0).then_with(|| self.compare_in_full(a.1, b.1, options));
         let mut order = self.abbreviate(options.alpha);
-        if end < len {
-            order.select_nth_unstable_by(end, compare);
+        if options.alpha && end - start > len / 2 {
+            // The stable sort needs few string comparisons if the input has sorted runs or many equal keys. For DESC,
+            // this reversal and the final one leave ties in their original order.
+            if options.descending {
+                order.reverse();
+            }
+            order.sort_by(|a, b| self.compare(*a, *b, options));
+        } else {
+            self.sort_range(&mut order, start..end, options);
         }
-        if start > 0 {
-            order[..end].select_nth_unstable_by(start, compare);
-        }
-        // Only identical elements compare equal, so an unstable sort is sufficient.
-        order[start..end].sort_unstable_by(compare);
         order.truncate(end);
         order.drain(..start);
         if options.descending {
             order.reverse();
         }
         order.into_iter().map(|(_, index)| index).collect()
+    }
+
+    /// Puts the `wanted` positions of `order` in ascending order. The other positions are only partitioned.
+    fn sort_range(&self, order: &mut [(u64, usize)], wanted: Range<usize>, options: &Options<'_>) {
+        // These algorithms are unstable, so the index must break the ties whose order matters.
+        let by_index = |a: usize, b: usize| match (options.keeps_order_of_ties(), options.descending) {
+            (false, _) => Ordering::Equal,
+            (true, false) => a.cmp(&b),
+            (true, true) => b.cmp(&a),
+        };
+        let compare =
+            |a: &(u64, usize), b: &(u64, usize)| self.compare(*a, *b, options).then_with(|| by_index(a.1, b.1));
+        if wanted.end < order.len() {
+            order.select_nth_unstable_by(wanted.end, compare);
+        }
+        if wanted.start > 0 {
+            order[..wanted.end].select_nth_unstable_by(wanted.start, compare);
+        }
+        order[wanted].sort_unstable_by(compare);
     }
 }
 
