@@ -63,12 +63,13 @@ fn arinfo(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let limits = ks.settings.limits;
     let array = ks.read_typed::<Array>(call.arg(1), call)?.ok_or(CmdError::NoSuchKey)?;
     let slices = if is_full { Slices::of(array, &limits) } else { Slices::default() };
+    let slice_count = if is_full { slices.dense + slices.sparse } else { array.count_blocks(limits.array_slice_size) };
     let (directory_size, directory_blocks) = directory(array, limits.array_slice_size);
     let counts = [
         ("count", array.count() as u64),
         ("len", array.end()),
         ("next-insert-index", next_index(array).unwrap_or(0)),
-        ("slices", array.count_blocks(limits.array_slice_size)),
+        ("slices", slice_count),
         ("directory-size", directory_size),
         ("super-dir-entries", directory_blocks),
         ("slice-size", limits.array_slice_size),

@@ -216,11 +216,19 @@ impl<'a> NodeRef<'a> {
     /// Returns the number of aligned blocks of `width` indexes that have elements. `width` is a power of two, and the
     /// node must not be empty.
     pub(super) fn count_blocks(self, width: u64) -> usize {
+        /// One binary search costs about as much as a scan of this many indexes.
+        const SEARCH_COST: u64 = 32;
         let (first, last) = (self.first_index(), self.index_at(self.count() - 1));
         let spanned = (last >> width.ilog2()) - (first >> width.ilog2()) + 1;
         match self.widths().index {
             // The first and the last block have an element. With consecutive indexes, so do those in between.
             index_width if index_width == 0 || spanned <= 2 => spanned as usize,
+            _ if spanned <= self.count() as u64 / SEARCH_COST => {
+                let first_of_next_block = |&index: &u64| {
+                    (index ^ last >= width).then(|| self.index_at(self.rank((index | (width - 1)) + 1)))
+                };
+                std::iter::successors(Some(first), first_of_next_block).count()
+            }
             1 => self.count_blocks_in_column::<1>(width),
             2 => self.count_blocks_in_column::<2>(width),
             4 => self.count_blocks_in_column::<4>(width),
