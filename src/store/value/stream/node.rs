@@ -270,11 +270,16 @@ impl Node {
     /// Returns the offset of the first entry whose id is at least `id`, or the end offset if there is none.
     pub(super) fn seek(&self, id: StreamId) -> usize {
         let (mut at, end) = self.span();
-        if id <= self.first {
+        if id <= self.first || at == end {
+            return at;
+        }
+        // The entry with the id `self.first` may have been deleted.
+        let oldest = self.head(at).id;
+        if id <= oldest {
             return at;
         }
         // Search from the end whose id is nearer. Readers usually ask for the newest entries.
-        let [first, wanted, last] = [self.first, id, self.last].map(|id| u128::from(id.ms) << 64 | u128::from(id.seq));
+        let [first, wanted, last] = [oldest, id, self.last].map(|id| u128::from(id.ms) << 64 | u128::from(id.seq));
         if last.saturating_sub(wanted) < wanted - first {
             let mut found = end;
             while found > at
