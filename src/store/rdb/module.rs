@@ -76,7 +76,7 @@ pub fn parse_module_items<T>(
     bytes: &[u8],
     load: impl FnOnce(&mut dyn ItemReader) -> Result<T, LoadError>,
 ) -> Result<T, LoadError> {
-    let source = &mut Source::new(bytes, bytes.len().min(source::BUFFER_BYTES), false, Some(bytes.len() as u64));
+    let source = &mut Source::new(bytes, false, Some(bytes.len() as u64));
     load(&mut Items { source, error: None, skips_rest: false })
 }
 

@@ -190,7 +190,7 @@ fn checked_body(payload: &[u8], checksum: bool) -> Option<(&[u8], u32)> {
 
 fn parse_body(body: &[u8], version: u32, limits: &Limits) -> Result<ValueOwned, RdbError> {
     let dialect = Dialect::of_payload(version);
-    let mut source = Source::new(body, body.len().min(super::source::BUFFER_BYTES), false, Some(body.len() as u64));
+    let mut source = Source::new(body, false, Some(body.len() as u64));
     let code = source.byte()?;
     if !dialect.has_type(code) && version > dialect.newest_known_version() {
         return source.fail(RdbErrorKind::NewerRecord(code));
@@ -246,7 +246,7 @@ pub fn dump_functions<'a>(sources: impl Iterator<Item = &'a [u8]>, compress: boo
 /// Returns the library sources in a FUNCTION DUMP payload.
 pub fn parse_functions(payload: &[u8]) -> Result<Vec<Vec<u8>>, FunctionsError> {
     let (body, _) = checked_body(payload, true).ok_or(FunctionsError::VersionOrChecksum)?;
-    let mut source = Source::new(body, body.len().min(super::source::BUFFER_BYTES), false, Some(body.len() as u64));
+    let mut source = Source::new(body, false, Some(body.len() as u64));
     let mut sources = Vec::new();
     while source.left() != Some(0) {
         match source.byte().map_err(FunctionsError::BadData)? {

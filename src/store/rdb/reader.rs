@@ -19,7 +19,7 @@ use super::format::{Dialect, FIRST_WITH_CHECKSUM, ReadPhase, TEMPLATE_VERSION, V
 use super::input::{COMPRESSED_MAGIC, Input, LZ4_CHECKSUM_FLAGS, LZ4_FRAME_MAGIC, LZ4_HEADER, OnRead};
 use super::object::{self, Decoded, Templates};
 use super::skip;
-use super::source::{BUFFER_BYTES, RdbString, Result, Source};
+use super::source::{RdbString, Result, Source};
 use super::{Loaded, OWNED_FROM, ReadOptions, Trailing, Unsupported};
 use crate::value::module::{AuxRecord, AuxType};
 
@@ -154,9 +154,8 @@ pub enum Checksum {
 
 impl<R: Read> Reader<R> {
     pub fn new(input: R, options: ReadOptions) -> Reader<R> {
-        let capacity = options.limit.map_or(BUFFER_BYTES, |limit| limit.min(BUFFER_BYTES as u64) as usize);
         Reader {
-            source: Source::new(Input::new(input), capacity, options.checksum, options.limit),
+            source: Source::new(Input::new(input), options.checksum, options.limit),
             options,
             version: None,
             dialect: Dialect::Redis,

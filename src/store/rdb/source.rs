@@ -90,10 +90,9 @@ impl RdbString<'_> {
 }
 
 impl<R: Read> Source<R> {
-    /// Creates a source. `capacity` is raised so that the buffer can hold any short string of the input.
-    pub(crate) fn new(input: R, capacity: usize, crc_enabled: bool, limit: Option<u64>) -> Source<R> {
-        let longest = limit.map_or(OWNED_FROM, |limit| limit.min(OWNED_FROM as u64) as usize);
-        let buf = vec![0; capacity.max(longest)];
+    /// Creates a source. If the size of the input, `limit`, is known, the buffer is no larger than that.
+    pub(crate) fn new(input: R, crc_enabled: bool, limit: Option<u64>) -> Source<R> {
+        let buf = vec![0; limit.map_or(BUFFER_BYTES, |limit| limit.min(BUFFER_BYTES as u64) as usize)];
         Source { input, buf, pos: 0, end: 0, crc_pos: 0, crc: 0, crc_enabled, buf_offset: 0, limit }
     }
 

@@ -54,7 +54,7 @@ fn load(code: u8, lengths: &[u64], strings: &[impl AsRef<[u8]>], limits: &Limits
     lengths.iter().for_each(|length| out.length(*length).unwrap());
     strings.iter().for_each(|string| out.string(string.as_ref()).unwrap());
     let bytes = out.finish().unwrap().0;
-    let mut source = Source::new(&bytes[..], 0, false, Some(bytes.len() as u64));
+    let mut source = Source::new(&bytes[..], false, Some(bytes.len() as u64));
     let templates = Templates::default();
     match source.observed(&mut |_| Ok(()), |source| decode(source, code, Dialect::Redis, &templates, limits)) {
         Ok(Decoded::Value(value)) => Some(value),
