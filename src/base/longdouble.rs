@@ -64,10 +64,14 @@ impl LongDouble {
         if text.len() > MAX_TEXT_LEN {
             return None;
         }
-        // Fast path for a plain decimal fraction of up to 19 digits.
+        // Fast path for a plain decimal number of up to 19 digits.
         let unsigned = text.strip_prefix(b"-").unwrap_or(text);
-        if let Some((digits @ 1.., decimals @ 1..)) = float::plain_digits(unsigned) {
-            let (mantissa, exponent) = divided_short(digits, 5u64.pow(decimals as u32).into());
+        if let Some((digits @ 1.., decimals)) = float::plain_digits(unsigned) {
+            let (mantissa, exponent) = if decimals == 0 {
+                (u128::from(digits), 0)
+            } else {
+                divided_short(digits, 5u64.pow(decimals as u32).into())
+            };
             let magnitude = rounded(mantissa, exponent - decimals as i64);
             return Some(LongDouble { negative: unsigned.len() < text.len(), magnitude });
         }

@@ -184,7 +184,9 @@ fn long_double_fast_paths_match_the_general_arithmetic() {
     let (mut rng, mut previous) = (Rng::new(8), LongDouble::from_i64(0));
     for _ in 0..5000 {
         let mut text = (rng.next_u64() >> rng.below(64)).to_string();
-        text.insert(rng.index(text.len() + 1), '.');
+        if rng.below(4) > 0 {
+            text.insert(rng.index(text.len() + 1), '.');
+        }
         text.insert_str(0, ["", "-"][rng.index(2)]);
         let value = LongDouble::parse(text.as_bytes()).unwrap();
         assert_eq!(Some(value), LongDouble::parse(format!("{text}e0").as_bytes()), "{text}");
