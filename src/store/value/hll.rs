@@ -77,7 +77,9 @@ fn is_dense(hll: &[u8]) -> bool {
 
 /// Returns an empty HyperLogLog in the sparse encoding.
 pub(crate) fn empty() -> Vec<u8> {
-    let mut hll = vec![0; HEADER];
+    // Leave room for the first runs, so that appending them does not reallocate.
+    let mut hll = Vec::with_capacity(2 * HEADER);
+    hll.resize(HEADER, 0);
     hll[..MAGIC.len()].copy_from_slice(MAGIC);
     hll[ENCODING_AT] = 1;
     Run::zeros(REGISTERS).write(&mut hll);
