@@ -224,9 +224,8 @@ impl<'a> NodeRef<'a> {
             // The first and the last block have an element. With consecutive indexes, so do those in between.
             index_width if index_width == 0 || spanned <= 2 => spanned as usize,
             _ if spanned <= self.count() as u64 / SEARCH_COST => {
-                let first_of_next_block = |&index: &u64| {
-                    (index ^ last >= width).then(|| self.index_at(self.rank((index | (width - 1)) + 1)))
-                };
+                let first_of_next_block =
+                    |&index: &u64| (index ^ last >= width).then(|| self.index_at(self.rank((index | (width - 1)) + 1)));
                 std::iter::successors(Some(first), first_of_next_block).count()
             }
             1 => self.count_blocks_in_column::<1>(width),
