@@ -189,6 +189,11 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
+    /// Returns true if elements with equal sort keys keep their original order, in both directions.
+    fn keeps_order_of_ties(&self) -> bool {
+        self.alpha && self.by.is_some() && !self.break_ties
+    }
+
     /// Returns the index range that LIMIT selects from a result of `len` elements.
     fn slice(&self, len: usize) -> Range<usize> {
         let most = len as i64;
@@ -211,22 +216,26 @@ struct Elements {
     has_lenient_weight: bool,
 }
 
-#[derive(Clone)]
 struct Item {
     element: Range<usize>,
-    weight: f64,
-    /// Whether the element is an integer, in which case `weight` starts as its value.
-    is_int: bool,
-    by: Option<Range<usize>>,
+    key: SortKey,
+}
+
+enum SortKey {
+    /// The key is not computed yet, or the BY value does not exist.
+    Missing,
+    /// The key of a numeric sort. An integer element starts with its value as the weight.
+    Weight(f64),
+    /// The key of an ALPHA sort, as a range of `Elements::by`.
+    Text(Range<usize>),
 }
 
 impl Elements {
     fn push(&mut self, element: Elem<'_>) {
         let start = self.bytes.len();
         element.write_to(&mut self.bytes);
-        let int = element.as_int();
-        let (weight, is_int) = (int.unwrap_or(0) as f64, int.is_some());
-        self.items.push(Item { element: start..self.bytes.len(), weight, is_int, by: None });
+        let key = element.as_int().map_or(SortKey::Missing, |int| SortKey::Weight(int as f64));
+        self.items.push(Item { element: start..self.bytes.len(), key });
     }
 
     fn bytes_of(&self, item: &Item) -> &[u8] {
@@ -246,15 +255,14 @@ impl Elements {
         let mut value = Vec::new();
         for i in 0..self.items.len() {
             let item = &mut self.items[i];
-            if item.is_int && options.by.is_none() && !options.alpha {
+            if matches!(item.key, SortKey::Weight(_)) && options.by.is_none() && !options.alpha {
                 continue;
             }
-            item.weight = 0.0;
+            item.key = SortKey::Missing;
             let element = item.element.clone();
             value.clear();
             let bytes = match options.by {
                 Some(pattern) if pattern.look_up(ks, call, &self.bytes[element.clone()], store, &mut value) => &value,
-                // An element without a BY value keeps weight 0.
                 Some(_) => continue,
                 None => &self.bytes[element],
             };
@@ -264,12 +272,12 @@ impl Elements {
                     Some(sort_key) => sort_key(bytes, &mut self.by),
                     None => self.by.extend_from_slice(bytes),
                 }
-                self.items[i].by = Some(start..self.by.len());
+                self.items[i].key = SortKey::Text(start..self.by.len());
             } else {
                 let weight = weight(bytes);
                 all_are_numbers &= weight.is_some();
                 self.has_lenient_weight |= store && is_lenient(bytes);
-                self.items[i].weight = weight.unwrap_or(0.0);
+                self.items[i].key = weight.map_or(SortKey::Missing, SortKey::Weight);
             }
         }
         if all_are_numbers {
@@ -280,23 +288,34 @@ impl Elements {
 
     /// Returns the string by which ALPHA sorts an item, or `None` if its BY value is missing.
     fn alpha_key(&self, item: &Item) -> Option<&[u8]> {
-        if self.has_sort_keys { item.by.clone().map(|range| &self.by[range]) } else { Some(self.bytes_of(item)) }
+        match &item.key {
+            _ if !self.has_sort_keys => Some(self.bytes_of(item)),
+            SortKey::Text(range) => Some(&self.by[range.clone()]),
+            SortKey::Missing | SortKey::Weight(_) => None,
+        }
     }
 
     /// Returns the index of each item after an integer that abbreviates its sort key. Items with different
     /// abbreviations are in the order of those integers, so most comparisons need not read a string.
     fn abbreviate(&self, alpha: bool) -> Vec<(u64, usize)> {
         if !alpha {
-            return self.items.iter().map(|item| abbreviate_weight(item.weight)).zip(0..).collect();
+            // An element without a BY value has weight 0.
+            let weight = |item: &Item| if let SortKey::Weight(weight) = item.key { weight } else { 0.0 };
+            return self.items.iter().map(weight).map(abbreviate_weight).zip(0..).collect();
         }
         let shared = common_prefix_len(self.items.iter().filter_map(|item| self.alpha_key(item)));
         let abbreviated = |item| self.alpha_key(item).map_or(0, |key| abbreviate_string(&key[shared..]));
         self.items.iter().map(abbreviated).zip(0..).collect()
     }
 
-    /// Compares the items at two indexes, whose abbreviations are equal.
-    fn compare_in_full(&self, a: usize, b: usize, options: &Options<'_>) -> Ordering {
-        let (one, other) = (&self.items[a], &self.items[b]);
+    /// Compares two results of `abbreviate`.
+    #[inline]
+    fn compare(&self, a: (u64, usize), b: (u64, usize), options: &Options<'_>) -> Ordering {
+        a.0.cmp(&b.0).then_with(|| self.compare_in_full(&self.items[a.1], &self.items[b.1], options))
+    }
+
+    /// Compares two items whose abbreviations are equal.
+    fn compare_in_full(&self, one: &Item, other: &Item, options: &Options<'_>) -> Ordering {
         let by_element = || compare_bytes(self.bytes_of(one), self.bytes_of(other));
         if !options.alpha || !self.has_sort_keys {
             return by_element();
@@ -305,37 +324,52 @@ impl Elements {
             (Some(one), Some(other)) => compare_bytes(one, other),
             (one, other) => one.is_some().cmp(&other.is_some()),
         };
-        match (options.by.is_some() && !options.break_ties, options.descending) {
-            (false, _) => by_key.then_with(by_element),
-            // Ties keep their original order in both directions.
-            (true, false) => by_key.then(a.cmp(&b)),
-            (true, true) => by_key.then(b.cmp(&a)),
-        }
+        if options.keeps_order_of_ties() { by_key } else { by_key.then_with(by_element) }
     }
 
-    /// Returns the items that have the `wanted` positions in the sorted order. The other items are only partitioned.
-    fn sorted(&self, wanted: Range<usize>, options: &Options<'_>) -> Vec<Item> {
+    /// Returns the indexes of the items that have the `wanted` positions in the sorted order.
+    fn sorted(&self, wanted: Range<usize>, options: &Options<'_>) -> Vec<usize> {
         if wanted.is_empty() {
             return Vec::new();
         }
         let len = self.items.len();
         let Range { start, end } = if options.descending { len - wanted.end..len - wanted.start } else { wanted };
-        let compare =
-            |a: &(u64, usize), b: &(u64, usize)| a.0.cmp(&b.0).then_with(|| self.compare_in_full(a.1, b.1, options));
         let mut order = self.abbreviate(options.alpha);
-        if end < len {
-            order.select_nth_unstable_by(end, compare);
+        if options.alpha && end - start > len / 2 {
+            // The stable sort needs few string comparisons if the input has sorted runs or many equal keys. For DESC,
+            // this reversal and the final one leave ties in their original order.
+            if options.descending {
+                order.reverse();
+            }
+            order.sort_by(|a, b| self.compare(*a, *b, options));
+        } else {
+            self.sort_range(&mut order, start..end, options);
         }
-        if start > 0 {
-            order[..end].select_nth_unstable_by(start, compare);
-        }
-        let order = &mut order[start..end];
-        // Only identical elements compare equal, so an unstable sort is sufficient.
-        order.sort_unstable_by(compare);
+        order.truncate(end);
+        order.drain(..start);
         if options.descending {
             order.reverse();
         }
-        order.iter().map(|(_, i)| self.items[*i].clone()).collect()
+        order.into_iter().map(|(_, index)| index).collect()
+    }
+
+    /// Puts the `wanted` positions of `order` in ascending order. The other positions are only partitioned.
+    fn sort_range(&self, order: &mut [(u64, usize)], wanted: Range<usize>, options: &Options<'_>) {
+        // These algorithms are unstable, so the index must break the ties whose order matters.
+        let by_index = |a: usize, b: usize| match (options.keeps_order_of_ties(), options.descending) {
+            (false, _) => Ordering::Equal,
+            (true, false) => a.cmp(&b),
+            (true, true) => b.cmp(&a),
+        };
+        let compare =
+            |a: &(u64, usize), b: &(u64, usize)| self.compare(*a, *b, options).then_with(|| by_index(a.1, b.1));
+        if wanted.end < order.len() {
+            order.select_nth_unstable_by(wanted.end, compare);
+        }
+        if wanted.start > 0 {
+            order[..wanted.end].select_nth_unstable_by(wanted.start, compare);
+        }
+        order[wanted].sort_unstable_by(compare);
     }
 }
 
@@ -404,11 +438,11 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
     let is_local = |pattern: &[u8]| !ks.settings.cluster || stays_in_slot(ks, call, pattern);
     let mut options = Options::parse(call.args, read_only, is_local)?;
     let (mut elements, wanted) = load(ks, call, &mut options)?;
-    let wanted = if options.unsorted {
-        &elements.items[wanted]
+    let wanted: Vec<usize> = if options.unsorted {
+        wanted.collect()
     } else {
         elements.compute_sort_keys(ks, call, &options)?;
-        &elements.sorted(wanted, &options)[..]
+        elements.sorted(wanted, &options)
     };
     let len = wanted.len() * options.get.len().max(1);
     let limits = ks.settings.limits;
@@ -417,8 +451,8 @@ fn sort(ks: &mut Keyspace, call: &mut Call<'_>, read_only: bool) -> CmdResult {
         call.reply.array(len);
     }
     let mut value = Vec::new();
-    for item in wanted {
-        let element = elements.bytes_of(item);
+    for index in wanted {
+        let element = elements.bytes_of(&elements.items[index]);
         if options.get.is_empty() && options.store.is_none() {
             call.reply.bulk(element);
             continue;
@@ -514,4 +548,15 @@ fn store(ks: &mut Keyspace, call: &mut Call<'_>, target: &[u8], result: List) {
         call.modified(target, event::DEL, 1);
     }
     call.reply.len_of(len);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sort_needs_at_most_56_bytes_of_bookkeeping_per_element() {
+        let elements = Elements { items: vec![Item { element: 0..0, key: SortKey::Missing }], ..Elements::default() };
+        assert!(size_of_val(&elements.items[0]) + size_of_val(&elements.abbreviate(true)[0]) <= 56);
+    }
 }
