@@ -221,6 +221,11 @@ impl Client {
         }
     }
 
+    /// Returns the local address, with at most one system call.
+    pub fn local_addr(&self) -> Option<SocketAddr> {
+        self.cached_addrs.as_ref().map_or_else(|| self.stream.local(), |addrs| addrs.local)
+    }
+
     /// Caches the connection's addresses to avoid repeated system calls.
     pub fn cache_addrs(&mut self) {
         if self.cached_addrs.is_none() {

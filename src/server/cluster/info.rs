@@ -34,13 +34,24 @@ impl super::ClusterNode {
 }
 
 impl Server {
-    pub(super) fn transport_of(&self, client: &Client) -> ClientTransport {
-        // Whether the client uses IPv6 matters only if some node announces separate IPv4 or IPv6 addresses for clients.
-        // Check that first: most clusters announce none, and getting the local address takes a system call.
+    /// Returns true if some node announces separate IPv4 or IPv6 addresses for clients.
+    fn has_client_hosts(&self) -> bool {
         let announces_host = |node: &Node| !node.client_address.ipv4.is_empty() || !node.client_address.ipv6.is_empty();
-        let matters =
-            self.cluster.as_ref().is_some_and(|own| own.core.nodes().iter().any(|(_, node)| announces_host(node)));
-        let is_ipv6 = matters && client.addrs().local.is_some_and(|address| address.ip().to_canonical().is_ipv6());
+        self.cluster.as_ref().is_some_and(|own| own.core.nodes().iter().any(|(_, node)| announces_host(node)))
+    }
+
+    /// Caches the caller's addresses if `transport_of` or `address_for` will need the local one.
+    fn cache_addrs_if_needed(&mut self, call: &Call<'_>) {
+        let lacks_host = self.cluster.as_ref().is_some_and(|own| own.core.nodes().me().address.host.is_empty());
+        if lacks_host || self.has_client_hosts() {
+            self.clients[call.caller.client.index].cache_addrs();
+        }
+    }
+
+    pub(super) fn transport_of(&self, client: &Client) -> ClientTransport {
+        // Getting the local address takes a system call, and in most clusters the address family does not matter.
+        let is_ipv6 =
+            self.has_client_hosts() && client.local_addr().is_some_and(|address| address.ip().to_canonical().is_ipv6());
         ClientTransport { is_tls: client.stream.is_tls(), is_ipv6 }
     }
 
@@ -146,7 +157,7 @@ impl<'a> Replicas<'a> {
 }
 
 pub(super) fn slots(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.clients[call.caller.client.index].cache_addrs();
+    srv.cache_addrs_if_needed(call);
     let core = core(srv)?;
     let own_offset = core.advertised_offset(&srv.cluster_facts());
     let client = &srv.clients[call.caller.client.index];
@@ -194,7 +205,7 @@ fn write_endpoint(reply: &mut ReplyBuf, config: &Config, node: &Node, (host, por
 /// client connected to.
 fn address_for(core: &Cluster, node: &Node, client: &Client, transport: ClientTransport) -> (Host, u16) {
     let (host, port) = core.client_address(node, transport);
-    let reached = (host.is_empty() && node.flags.has(Flags::MYSELF)).then(|| client.addrs().local).flatten();
+    let reached = (host.is_empty() && node.flags.has(Flags::MYSELF)).then(|| client.local_addr()).flatten();
     (reached.and_then(|address| Host::parse(address.ip().to_canonical().to_string().as_bytes())).unwrap_or(host), port)
 }
 
@@ -213,7 +224,7 @@ fn write_network_metadata(reply: &mut ReplyBuf, node: &Node, host: &Host, prefer
 }
 
 pub(super) fn shards(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
-    srv.clients[call.caller.client.index].cache_addrs();
+    srv.cache_addrs_if_needed(call);
     let facts = srv.cluster_facts();
     let core = core(srv)?;
     let client = &srv.clients[call.caller.client.index];

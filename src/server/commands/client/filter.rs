@@ -183,7 +183,7 @@ impl<'a> Condition<'a> {
                 None => list::peer(srv, client).as_bytes() == *text,
                 peer => peer == *address,
             },
-            Condition::Laddr(text, address) => match client.addrs().local {
+            Condition::Laddr(text, address) => match client.local_addr() {
                 None => list::local(srv, client).as_bytes() == *text,
                 local => local == *address,
             },

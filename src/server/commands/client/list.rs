@@ -102,7 +102,7 @@ pub fn peer(srv: &Server, client: &Client) -> String {
 
 /// Returns the client's local address as CLIENT LIST shows it.
 pub(super) fn local(srv: &Server, client: &Client) -> String {
-    address(&srv.config, client, client.addrs().local)
+    address(&srv.config, client, client.local_addr())
 }
 
 fn address(config: &Config, client: &Client, address: Option<SocketAddr>) -> String {
