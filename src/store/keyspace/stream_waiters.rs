@@ -1,7 +1,8 @@
 //! Finds the blocked readers of a stream that have something to read, without running their commands.
 //!
-//! Invariant: a client is skipped only if its command would block again. A skipped consumer gets a new seen time, as
-//! it would from that command, because programs delete consumers by the `idle` of XINFO CONSUMERS.
+//! Invariant: a reader is skipped only if the stream has nothing for it. Its permissions and cluster redirects are
+//! checked when the stream has something. A skipped consumer gets a new seen time, as if its command had run, because
+//! programs delete consumers by the `idle` of XINFO CONSUMERS.
 
 use redstart_base::bytes::is_same;
 use redstart_base::millis::Millis;
