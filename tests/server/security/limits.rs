@@ -42,7 +42,7 @@ fn random_members_with_a_huge_negative_count_are_refused() {
     let mut client = server.client();
     fill(&mut client, "a");
     for [command, key] in RANDOM_COMMANDS {
-        for count in ["-23000000", "-70000000", "-100000000", "-9223372036854775807"] {
+        for count in ["-20000000", "-23000000", "-70000000", "-100000000", "-9223372036854775807"] {
             assert_eq!(client.call(&[command, key, count]), error(TOO_LARGE), "{command} {count}");
             assert_eq!(client.call(&[command, "missing", count]), Reply::Array(Vec::new()));
         }
