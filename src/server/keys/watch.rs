@@ -7,7 +7,7 @@
 //!
 //! Counterpart in C Redis: the WATCH half of `multi.c`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use redstart_base::segmented_map::SegmentedMap;
 use redstart_store::call::{ClientIndex, ClientRef, DbId};
@@ -24,7 +24,7 @@ type Watchers = BTreeMap<ClientRef, bool>;
 pub struct Watch {
     /// A database keeps its empty table, so that each transaction need not create one.
     keys: BTreeMap<DbId, SegmentedMap<Box<[u8]>, Watchers>>,
-    clients: HashMap<ClientRef, Vec<Key>>,
+    clients: BTreeMap<ClientRef, Vec<Key>>,
 }
 
 impl Watch {
