@@ -47,8 +47,15 @@ impl Server {
     /// Lets `write` append a message to a client's output, unless that client is gone or closing.
     #[inline]
     pub fn push_message(&mut self, client_ref: ClientRef, write: impl FnOnce(&mut ReplyBuf)) {
+        let has_memory_limit = self.clients.memory_limit != 0;
         let Some(client) = self.clients.find(client_ref) else { return };
+        // A pooled buffer need not grow step by step. Its spare capacity would count toward `maxmemory-clients`, and
+        // the placeholder of an executing client is dropped instead of returned to the pool.
+        let may_use_pool = !has_memory_limit && !client.executing;
         let Some(out) = client.push_buffer() else { return };
+        if may_use_pool && out.is_empty() && out.capacity() == 0 {
+            out.swap_buffer(self.exec.buffers.replies.pop().unwrap_or_default());
+        }
         let start = out.len();
         write(out);
         client.message_bytes += client.reply.len() - start;
