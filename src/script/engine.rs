@@ -89,6 +89,11 @@ impl ScriptEngine {
         self.sandbox.lua.used_memory()
     }
 
+    /// Returns `memory` plus the freed blocks that the Lua state keeps for reuse.
+    pub fn allocated_memory(&self) -> usize {
+        self.memory() + self.sandbox.allocator.unused_bytes()
+    }
+
     /// Calls `source::compile` with this engine's Lua state.
     pub(crate) fn compile(&self, source: &[u8], name: &str) -> Result<Function, String> {
         source::compile(&self.sandbox.lua, source, name)

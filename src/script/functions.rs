@@ -60,6 +60,11 @@ impl FunctionEngine {
         self.engine.memory()
     }
 
+    /// Returns `memory` plus the freed blocks that the Lua state keeps for reuse.
+    pub fn allocated_memory(&self) -> usize {
+        self.engine.allocated_memory()
+    }
+
     /// Runs a library's code and returns the functions it registered. On error, those functions are discarded.
     pub fn load(&mut self, code: &[u8], host: &mut dyn Host) -> Result<Vec<RegisteredFunction>, Vec<u8>> {
         let lua = &self.engine.sandbox().lua;

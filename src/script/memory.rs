@@ -66,6 +66,12 @@ impl AllocatorGuard {
         self.state
     }
 
+    /// Returns the bytes that the blocks in the free lists occupy.
+    pub fn unused_bytes(&self) -> usize {
+        // SAFETY: the only other reference to the lists exists during a call of `allocate`, which never calls this.
+        unsafe { (*self.lists).bytes }
+    }
+
     /// Returns the blocks of the free lists to the global allocator.
     pub fn release_unused(&self) {
         // SAFETY: the only other reference to the lists exists during a call of `allocate`, which never calls this.
@@ -87,6 +93,7 @@ impl Drop for AllocatorGuard {
 /// Freed blocks by their exact size. Each block begins with the pointer to the next one, or with null.
 struct FreeLists {
     first: [Block; *LISTED_SIZES.end() + 1],
+    /// The total size of the blocks, each rounded up to its alignment, as the global allocator does.
     bytes: usize,
 }
 
@@ -98,7 +105,7 @@ impl FreeLists {
     #[inline]
     fn pop(&mut self, size: usize) -> Option<Block> {
         let first = self.first.get_mut(size).filter(|first| !first.is_null())?;
-        self.bytes -= size;
+        self.bytes -= size.next_multiple_of(ffi::SYS_MIN_ALIGN);
         // SAFETY: `push` has stored the pointer in this block.
         let next = unsafe { first.cast::<Block>().read() };
         Some(std::mem::replace(first, next))
@@ -110,11 +117,12 @@ impl FreeLists {
     /// `block` must be an unused block of `size` bytes from `reallocate`.
     #[inline]
     unsafe fn push(&mut self, block: Block, size: usize) -> bool {
-        let has_room = LISTED_SIZES.contains(&size) && self.bytes + size <= MAX_LISTED_BYTES;
+        let bytes = self.bytes + size.next_multiple_of(ffi::SYS_MIN_ALIGN);
+        let has_room = LISTED_SIZES.contains(&size) && bytes <= MAX_LISTED_BYTES;
         if has_room {
             // SAFETY: the block is large enough for a pointer, and aligned for it.
             unsafe { block.cast::<Block>().write(std::mem::replace(&mut self.first[size], block)) };
-            self.bytes += size;
+            self.bytes = bytes;
         }
         has_room
     }
@@ -200,8 +208,7 @@ mod tests {
     fn free_lists_are_reused_bounded_and_released() {
         let lua = Lua::new();
         let guard = AllocatorGuard::install(&lua).unwrap();
-        // SAFETY: Lua does not run while the field is read.
-        let listed = || unsafe { (*guard.lists).bytes };
+        let listed = || guard.unused_bytes();
         let fill = "kept = {} for i = 1, 20000 do local t = {} for j = 1, 5 do t[j] = i end kept[i] = t end";
         lua.load(fill).exec().unwrap();
         lua.load("kept = nil collectgarbage()").exec().unwrap();

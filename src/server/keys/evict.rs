@@ -25,7 +25,7 @@
 //!   shows as fragmentation. The same applies to the space that removed members leave in the arena of a large
 //!   collection.
 //! * **Memory of the Lua states.** It is mostly garbage, which eviction cannot free. INFO reports it as
-//!   `used_memory_vm_total`.
+//!   `used_memory_vm_total`, without the freed blocks that the states keep for reuse.
 //! * **Replication and AOF buffers.** They grow with the DELs that eviction itself generates
 //!   (`Server::mem_not_counted_for_evict`).
 //! * **Unsent output beyond an allowance.** `client::unread` and `client::messages` limit it.

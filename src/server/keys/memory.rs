@@ -101,7 +101,7 @@ impl Server {
     /// Returns `used_memory`: all allocations, minus free arena space and the Lua states. Lua is excluded so that its
     /// uncollected garbage does not cause evictions.
     pub fn used_memory(&self) -> usize {
-        let others = self.ks.spare_bytes() + self.scripts.vm_memory() + self.functions.vm_memory();
+        let others = self.ks.spare_bytes() + self.lua_allocated_memory();
         alloc::used_memory().saturating_sub(others)
     }
 

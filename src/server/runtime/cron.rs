@@ -70,8 +70,7 @@ impl Server {
         if now_us >= self.stats.rates.next_sample_us {
             self.stats.rates.next_sample_us = now_us + 100_000;
             self.sample_rates(now_us);
-            self.ks.settings.memory_limit.not_counted =
-                self.scripts.vm_memory() + self.functions.vm_memory() + self.mem_not_counted_for_evict();
+            self.ks.settings.memory_limit.not_counted = self.lua_allocated_memory() + self.mem_not_counted_for_evict();
             if let Some(value) = self.replication.backlog.take_unused_memory() {
                 self.bio.submit(Job::Drop { value, objects: 0, bytes: 0 });
             }

@@ -53,6 +53,11 @@ impl Functions {
         self.engine.as_ref().map_or(0, |engine| engine.memory())
     }
 
+    /// Returns `vm_memory` plus the freed blocks that the Lua state keeps for reuse.
+    pub(crate) fn vm_allocated_memory(&self) -> usize {
+        self.engine.as_ref().map_or(0, |engine| engine.allocated_memory())
+    }
+
     /// Iterates over the libraries whose names match `pattern`.
     pub(crate) fn matching<'a>(&'a self, pattern: Option<&'a [u8]>) -> impl Iterator<Item = &'a Library> {
         let fits = move |library: &&Library| {

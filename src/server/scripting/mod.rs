@@ -91,6 +91,12 @@ impl Functions {
 }
 
 impl Server {
+    /// Returns the bytes that both Lua states have allocated, including the freed blocks that they keep for reuse.
+    pub(crate) fn lua_allocated_memory(&self) -> usize {
+        let scripts = self.scripts.engine.as_ref().map_or(0, |engine| engine.allocated_memory());
+        scripts + self.functions.vm_allocated_memory()
+    }
+
     /// Creates a Lua state with the scripting API installed.
     pub(crate) fn new_engine(&mut self) -> Result<ScriptEngine, CmdError> {
         let seed = self.ks.rng.next_u64() as u32;

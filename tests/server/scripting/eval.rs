@@ -397,6 +397,25 @@ fn lua_garbage_does_not_trigger_eviction() {
     assert_eq!(client.info("evicted_keys"), "0");
 }
 
+/// Each Lua state keeps up to 512 KiB of freed blocks for reuse.
+#[test]
+fn freed_lua_blocks_do_not_count_toward_maxmemory() {
+    let body = "local t = {} for i = 1, 5000 do t[i] = {'a' .. i} end t = nil collectgarbage() return 1";
+    let library = format!("#!lua name=garbage\nredis.register_function('garbage', function() {body} end)");
+    for request in [["EVAL", body, "0"], ["FCALL", "garbage", "0"]] {
+        let server = Server::start();
+        let mut client = server.client();
+        assert_eq!(client.call(&["FUNCTION", "LOAD", &library]), bulk("garbage"));
+        assert_eq!(eval(&mut client, "return redis.call('SET', 'k', 1)"), status("OK"));
+        // The first INFO allocates memory that stays in use.
+        client.info("used_memory");
+        let limit = client.info("used_memory").parse::<usize>().unwrap() + 300 * 1024;
+        assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", &limit.to_string()]), status("OK"));
+        assert_eq!(client.call(&request), Reply::Int(1));
+        assert_eq!(client.call(&["SET", "k", "2"]), status("OK"), "{}", request[0]);
+    }
+}
+
 #[test]
 fn sha1hex_and_log_convert_numbers_as_tostring_does() {
     let server = Server::start();
