@@ -29,6 +29,8 @@ const MAX_ALLOCATION_SIZE: usize = 4 << 30;
 const LISTED_SIZES: RangeInclusive<usize> = size_of::<Block>()..=512;
 /// Maximum total size of the blocks in the free lists.
 const MAX_LISTED_BYTES: usize = 512 * 1024;
+/// `scripts/memcheck` turns the lists off, because Valgrind cannot see that a listed block is free.
+const KEEPS_BLOCKS: bool = !cfg!(test) || option_env!("REDSTART_MEMCHECK").is_none();
 
 type Block = *mut c_void;
 
@@ -118,7 +120,7 @@ impl FreeLists {
     #[inline]
     unsafe fn push(&mut self, block: Block, size: usize) -> bool {
         let bytes = self.bytes + size.next_multiple_of(ffi::SYS_MIN_ALIGN);
-        let has_room = LISTED_SIZES.contains(&size) && bytes <= MAX_LISTED_BYTES;
+        let has_room = KEEPS_BLOCKS && LISTED_SIZES.contains(&size) && bytes <= MAX_LISTED_BYTES;
         if has_room {
             // SAFETY: the block is large enough for a pointer, and aligned for it.
             unsafe { block.cast::<Block>().write(std::mem::replace(&mut self.first[size], block)) };
