@@ -9,7 +9,9 @@
 
 #![allow(unsafe_code)]
 
+use std::cell::RefCell;
 use std::os::raw::c_int;
+use std::rc::Rc;
 
 use mlua::{IntoLuaMulti, LightUserData, Lua, Table, Value, ffi};
 use redstart_base::float::DoubleFormat;
@@ -46,6 +48,10 @@ pub struct RunContext {
     pub reply: ReplyBuf,
 }
 
+/// The application data of a Lua state owns one such reference. Looking it up there would add about 10% to the cost of
+/// a command, so the engine has another, and the functions of the `redis` table have a pointer.
+pub type SharedContext = Rc<RefCell<RunContext>>;
+
 /// Largest argument or reply buffer, in bytes, that is kept for reuse.
 pub const MAX_RETAINED_BYTES: usize = 64 * 1024;
 /// Maximum total size of a command's arguments, because argument offsets are 32 bits wide.
@@ -69,16 +75,17 @@ const FUNCTIONS: &[CFunctionEntry] = &[
     ("acl_check_cmd", acl_check_cmd),
 ];
 
-/// Builds the table of Rust functions that is passed to `sandbox.lua`.
-pub fn raw(lua: &Lua, version: &str) -> mlua::Result<Table> {
+/// Builds the table of Rust functions that is passed to `sandbox.lua`. Must be called once for each Lua state.
+pub fn raw(lua: &Lua, version: &str, context: &SharedContext) -> mlua::Result<Table> {
+    lua.set_app_data(Rc::clone(context));
     let raw = lua.create_table()?;
     raw.set("native", lua.create_function(native)?)?;
     raw.set("unpack", unpack(lua)?)?;
-    raw.set("is_ending", lua.create_function(|lua, ()| Ok(with_context(lua, |run| run.stopped)))?)?;
-    raw.set("is_replayed", lua.create_function(|lua, ()| Ok(with_context(lua, |run| run.is_replayed)))?)?;
+    raw.set("is_ending", lua.create_function(|lua, ()| Ok(with_context_of(lua, |run| run.stopped)))?)?;
+    raw.set("is_replayed", lua.create_function(|lua, ()| Ok(with_context_of(lua, |run| run.is_replayed)))?)?;
     raw.set("message", lua.create_function(|_, error: Value| Ok(message(&error)))?)?;
     raw.set("where", lua.create_function(|lua, ()| Ok(error_location(lua)))?)?;
-    raw.set("redis", redis(lua, version)?)?;
+    raw.set("redis", redis(lua, version, context)?)?;
     Ok(raw)
 }
 
@@ -89,16 +96,11 @@ pub fn set_version(redis: &Table, version: &str) -> mlua::Result<()> {
     redis.raw_set("REDIS_VERSION_NUM", number)
 }
 
-fn redis(lua: &Lua, version: &str) -> mlua::Result<Table> {
+fn redis(lua: &Lua, version: &str, context: &SharedContext) -> mlua::Result<Table> {
     let table = lua.create_table()?;
-    let mut lua_ptr = std::ptr::null_mut();
-    // SAFETY: the closure leaves nothing on the stack. The `Lua` value stays at the same address for the lifetime of
-    // the state.
-    unsafe {
-        lua.exec_raw::<()>((), |state| lua_ptr = (&raw const *Lua::get_or_init_from_ptr(state)).cast_mut().cast())?
-    };
+    let pointer = LightUserData(Rc::as_ptr(context).cast_mut().cast());
     // SAFETY: every function in `FUNCTIONS` expects this pointer as its third upvalue.
-    unsafe { register_functions(lua, &table, FUNCTIONS, &Value::LightUserData(LightUserData(lua_ptr)))? };
+    unsafe { register_functions(lua, &table, FUNCTIONS, &Value::LightUserData(pointer))? };
     table.set("breakpoint", function(lua, ArgCount::Few, Value::Nil, breakpoint)?)?;
     table.set("debug", function(lua, ArgCount::Many, Value::Nil, debug)?)?;
     set_version(&table, version)?;
@@ -111,20 +113,25 @@ fn redis(lua: &Lua, version: &str) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// Returns the `Lua` handle cached in the closure's third upvalue. Looking it up on each call would add about 10% to
-/// the cost of a command.
+/// Returns the state of the running script, from the closure's third upvalue.
 ///
 /// # Safety
 /// Must only be called from a running function of `FUNCTIONS`.
-pub unsafe fn lua_of<'a>(state: *mut ffi::lua_State) -> &'a Lua {
-    // SAFETY: `raw` stored a pointer to the `Lua` value in this upvalue when it registered the functions.
+pub unsafe fn context_of<'a>(state: *mut ffi::lua_State) -> &'a RefCell<RunContext> {
+    // SAFETY: `raw` stored the pointer in this upvalue, and gave the Lua state a reference that keeps it valid.
     unsafe { &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(3)).cast() }
 }
 
 /// Calls `f` with the state of the running script. `f` must not raise a Lua error, which would leave that state
 /// borrowed.
-fn with_context<R>(lua: &Lua, f: impl FnOnce(&mut RunContext) -> R) -> Option<R> {
-    lua.try_app_data_mut::<RunContext>().ok().flatten().map(|mut run| f(&mut run))
+pub fn with_context<R>(context: &RefCell<RunContext>, f: impl FnOnce(&mut RunContext) -> R) -> Option<R> {
+    context.try_borrow_mut().ok().map(|mut run| f(&mut run))
+}
+
+/// Like `with_context`, for callers that only have the Lua state.
+pub fn with_context_of<R>(lua: &Lua, f: impl FnOnce(&mut RunContext) -> R) -> Option<R> {
+    let context = lua.try_app_data_ref::<SharedContext>().ok()??;
+    with_context(&context, f)
 }
 
 /// Raises an error about invalid arguments.
@@ -225,7 +232,7 @@ unsafe extern "C-unwind" fn log(state: *mut ffi::lua_State) -> c_int {
             // command arguments, with more digits.
             bytes_at(state, at);
         }
-        with_context(lua_of(state), |run| {
+        with_context(context_of(state), |run| {
             run.argv.clear();
             for at in 2..=ffi::lua_gettop(state) {
                 // Values other than strings and numbers are skipped.
@@ -252,7 +259,7 @@ unsafe extern "C-unwind" fn setresp(state: *mut ffi::lua_State) -> c_int {
             3.0 => Proto::Resp3,
             _ => return raise_argument_error(state, "ERR RESP version must be 2 or 3."),
         };
-        with_context(lua_of(state), |run| run.proto = proto);
+        with_context(context_of(state), |run| run.proto = proto);
         ffi::lua_pushnil(state);
     }
     1
@@ -271,7 +278,7 @@ unsafe extern "C-unwind" fn set_repl(state: *mut ffi::lua_State) -> c_int {
                 "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
             );
         }
-        with_context(lua_of(state), |run| run.host.with(|host| host.set_propagation(bits & 1 != 0, bits & 2 != 0)));
+        with_context(context_of(state), |run| run.host.with(|host| host.set_propagation(bits & 1 != 0, bits & 2 != 0)));
         ffi::lua_pushnil(state);
     }
     1
@@ -283,7 +290,7 @@ unsafe extern "C-unwind" fn acl_check_cmd(state: *mut ffi::lua_State) -> c_int {
         if ffi::lua_gettop(state) == 0 {
             return raise_argument_error(state, NO_ARGUMENT);
         }
-        let answer = with_context(lua_of(state), |run| {
+        let answer = with_context(context_of(state), |run| {
             run.argv.clear();
             if (1..=ffi::lua_gettop(state)).any(|at| push_argument(&mut run.argv, run.doubles, state, at).is_some()) {
                 return Err("ERR redis.acl_check_cmd() require string or integer arguments");

@@ -10,6 +10,7 @@
 
 #![allow(unsafe_code)]
 
+use std::cell::RefCell;
 use std::os::raw::c_int;
 
 use mlua::{Lua, ffi};
@@ -19,7 +20,7 @@ use redstart_base::resp::{Argv, ReplyBuf};
 use redstart_base::{float, num};
 use redstart_store::call::Args;
 
-use super::api::{ARGV_MAX, MAX_RETAINED_BYTES, NO_ARGUMENT, NO_HOST, RunContext, lua_of};
+use super::api::{ARGV_MAX, MAX_RETAINED_BYTES, NO_ARGUMENT, NO_HOST, RunContext, context_of, with_context};
 use super::convert::COUNTED;
 use super::raw::{StepBudget, bytes_at, push_string, raise_error};
 use super::{Verdict, debugger};
@@ -56,7 +57,7 @@ unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
     // SAFETY: `run` has released its borrow of the `RunContext`. The reply buffer is not modified while it is
     // converted.
     unsafe {
-        let (outcome, verdict) = run(lua_of(state), state);
+        let (outcome, verdict) = run(context_of(state), state);
         if verdict == Verdict::Stop {
             // The server has asked to abort the script. `check_timeout` makes the Lua instruction hook fire at the next
             // instruction, where the script then fails.
@@ -74,7 +75,7 @@ unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
                 push_reply(state, reply);
                 let failed = reply.first() == Some(&b'-');
                 if large {
-                    free_large_buffers(lua_of(state));
+                    with_context(context_of(state), |run| (run.argv, run.reply) = (Argv::new(), ReplyBuf::default()));
                 }
                 failed
             }
@@ -82,8 +83,8 @@ unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
     }
 }
 
-fn run(lua: &Lua, state: *mut ffi::lua_State) -> (CommandOutcome, Verdict) {
-    let Ok(Some(mut run)) = lua.try_app_data_mut::<RunContext>() else {
+fn run(context: &RefCell<RunContext>, state: *mut ffi::lua_State) -> (CommandOutcome, Verdict) {
+    let Ok(mut run) = context.try_borrow_mut() else {
         return (CommandOutcome::Rejected(NO_HOST), Verdict::Continue);
     };
     let run = &mut *run;
@@ -104,16 +105,12 @@ fn run(lua: &Lua, state: *mut ffi::lua_State) -> (CommandOutcome, Verdict) {
     };
     run.stopped |= verdict == Verdict::Stop;
     if run.debugging {
+        // SAFETY: mlua has created this state, and a Lua C function has free stack slots for the lookup.
+        let lua = unsafe { Lua::get_or_init_from_ptr(state) };
         debugger::log_command(lua, Args::of(&run.argv), run.reply.bytes());
     }
     let large = run.argv.memory() > MAX_RETAINED_BYTES || run.reply.capacity() > MAX_RETAINED_BYTES;
     (CommandOutcome::Replied(run.reply.bytes(), large), verdict)
-}
-
-fn free_large_buffers(lua: &Lua) {
-    if let Ok(Some(mut run)) = lua.try_app_data_mut::<RunContext>() {
-        (run.argv, run.reply) = (Argv::new(), ReplyBuf::default());
-    }
 }
 
 /// Before an argument longer than this is copied, the total length of all arguments is checked against `ARGV_MAX`.

@@ -13,7 +13,7 @@ use mlua::{Function, HookTriggers, Lua, Table, Value, VmState};
 use redstart_base::float::DoubleFormat;
 use redstart_base::resp::{Proto, ReplyBuf};
 
-use super::api::{self, RunContext};
+use super::api::{self, with_context_of};
 use super::collector::Collector;
 use super::convert::Writer;
 use super::debugger::{self, Debugger, EvalFunctions};
@@ -65,7 +65,6 @@ impl ScriptEngine {
             version,
             has_setfenv: deprecated,
         };
-        engine.sandbox.lua.set_app_data(RunContext::default());
         set_tick_hook(&engine.sandbox.lua, TICK_INSTRUCTIONS)?;
         hook_gc_cycles(&engine.sandbox.lua)?;
         // Free the garbage left by setting up the Lua state.
@@ -125,9 +124,7 @@ impl ScriptEngine {
 
     /// Sets whether subsequent scripts are replayed. Such a script gets the error of Redis 3.0 for creating a global.
     pub fn set_replayed(&self, is_replayed: bool) {
-        if let Some(mut run) = self.sandbox.lua.app_data_mut::<RunContext>() {
-            run.is_replayed = is_replayed;
-        }
+        self.sandbox.context.borrow_mut().is_replayed = is_replayed;
     }
 
     /// Attaches a Lua debugger to subsequent script runs.
@@ -155,9 +152,7 @@ impl ScriptEngine {
     }
 
     fn set_debugging(&self, enabled: bool) {
-        if let Some(mut run) = self.sandbox.lua.app_data_mut::<RunContext>() {
-            run.debugging = enabled;
-        }
+        self.sandbox.context.borrow_mut().debugging = enabled;
     }
 
     /// Like `eval`, but for a library function, which receives its keys and arguments as parameters.
@@ -250,17 +245,11 @@ impl ScriptEngine {
         doubles: DoubleFormat,
         run: impl FnOnce() -> R,
     ) -> (R, Proto, bool) {
-        let lua = &self.sandbox.lua;
-        let install = |scoped| {
-            if let Some(mut run) = lua.app_data_mut::<RunContext>() {
-                (run.host, run.doubles) = (scoped, doubles);
-            }
-        };
-        let result = ScopedHost::scope(host, install, run);
-        let (proto, stopped) = lua.app_data_mut::<RunContext>().map_or_else(Default::default, |mut run| {
-            (std::mem::take(&mut run.proto), std::mem::take(&mut run.stopped))
-        });
-        (result, proto, stopped)
+        let context = &*self.sandbox.context;
+        context.borrow_mut().doubles = doubles;
+        let result = ScopedHost::scope(host, |scoped| context.borrow_mut().host = scoped, run);
+        let mut ended = context.borrow_mut();
+        (result, std::mem::take(&mut ended.proto), std::mem::take(&mut ended.stopped))
     }
 }
 
@@ -284,14 +273,11 @@ fn set_tick_hook(lua: &Lua, count: u32) -> mlua::Result<()> {
 /// Performs the timeout check: lets the host serve other clients if the script is slow. Returns an error if the script
 /// must be aborted.
 pub fn tick(lua: &Lua) -> mlua::Result<VmState> {
-    let keep_running = match lua.try_app_data_mut::<RunContext>() {
-        Ok(Some(mut run)) => {
-            run.stopped = run.stopped || run.host.with(|host| host.on_tick()) == Some(Verdict::Stop);
-            !run.stopped
-        }
-        _ => true,
-    };
-    if keep_running {
+    let stopped = with_context_of(lua, |run| {
+        run.stopped = run.stopped || run.host.with(|host| host.on_tick()) == Some(Verdict::Stop);
+        run.stopped
+    });
+    if stopped != Some(true) {
         let large = lua.used_memory() > LARGE_HEAP;
         schedule_hook(lua, if large { LARGE_HEAP_TICK_INSTRUCTIONS } else { TICK_INSTRUCTIONS })?;
         return Ok(VmState::Continue);
@@ -303,13 +289,13 @@ pub fn tick(lua: &Lua) -> mlua::Result<VmState> {
 /// Counts bytes that a Lua library function is about to process. Runs the script timeout check every `TICK_BYTES`
 /// bytes, summed across calls.
 pub fn spend(lua: &Lua, bytes: usize) -> mlua::Result<()> {
-    let due = lua.try_app_data_mut::<RunContext>().ok().flatten().is_some_and(|mut run| {
+    let due = with_context_of(lua, |run| {
         run.bytes += bytes;
         let due = run.bytes >= TICK_BYTES;
         run.bytes = if due { 0 } else { run.bytes };
         due
     });
-    if due { tick(lua).map(|_| ()) } else { Ok(()) }
+    if due == Some(true) { tick(lua).map(|_| ()) } else { Ok(()) }
 }
 
 /// Makes the Lua count hook fire on every instruction, once the script must be aborted. A script that catches the abort

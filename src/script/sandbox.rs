@@ -16,6 +16,7 @@
 
 use mlua::{Function, Lua, LuaOptions, StdLib, Table};
 
+use super::api::SharedContext;
 use super::engine::tick;
 use super::memory::AllocatorGuard;
 use super::{api, guards, libs, raw, source, standard};
@@ -29,6 +30,7 @@ pub struct Sandbox {
     /// alive.
     pub allocator: AllocatorGuard,
     pub lua: Lua,
+    pub context: SharedContext,
     /// The real globals table, which scripts cannot reach.
     pub globals: Table,
     /// The read-only proxy of `globals`, which is the environment of every script.
@@ -57,7 +59,8 @@ pub fn new(version: &str, seed: u32, deprecated: bool) -> mlua::Result<Sandbox> 
     let real = lua.create_table()?;
     standard::open(&lua, &real)?;
     libs::random::open(&lua, seed)?;
-    let shared = api::raw(&lua, version)?;
+    let context = SharedContext::default();
+    let shared = api::raw(&lua, version, &context)?;
     shared.raw_set("look_up", timeout_check)?;
     shared.raw_set("max_source_len", source::MAX_LEN)?;
     shared.raw_set("source_too_long", source::TOO_LONG)?;
@@ -67,7 +70,7 @@ pub fn new(version: &str, seed: u32, deprecated: bool) -> mlua::Result<Sandbox> 
         setup.call((shared, libs(&lua)?, deprecated))?;
     libs::cjson::create_array_metatable(&lua, &protect)?;
     lua.set_globals(globals_proxy.clone())?;
-    Ok(Sandbox { allocator, lua, globals, globals_proxy, run, handler, redis, protect })
+    Ok(Sandbox { allocator, lua, context, globals, globals_proxy, run, handler, redis, protect })
 }
 
 /// Returns a table of the libraries implemented in Rust, keyed by their global names.
