@@ -228,16 +228,12 @@ pub fn digest(source: &[u8]) -> Digest {
 /// Parses a digest from 40 hex digits, ignoring case.
 #[inline]
 pub fn parse_digest(hex: &[u8]) -> Option<Digest> {
-    let (pairs, rest) = hex.as_chunks::<2>();
-    if pairs.len() != 20 || !rest.is_empty() {
-        return None;
-    }
-    let mut digest = [0; 20];
-    for (byte, [high, low]) in digest.iter_mut().zip(pairs) {
-        let nibble = |digit: u8| (digit as char).to_digit(16);
-        *byte = (nibble(*high)? << 4 | nibble(*low)?) as u8;
-    }
-    Some(digest)
+    let hex: &[u8; 40] = hex.try_into().ok()?;
+    // Without an early exit, the compiler can use vector instructions.
+    let is_valid = hex.iter().fold(true, |is_valid, digit| is_valid & digit.is_ascii_hexdigit());
+    // Only letters have bit 6, and the low four bits of `a` and `A` are 1.
+    let nibble = |digit: u8| (digit & 15) + 9 * (digit >> 6);
+    is_valid.then(|| std::array::from_fn(|at| nibble(hex[2 * at]) << 4 | nibble(hex[2 * at + 1])))
 }
 
 /// Formats a digest as lowercase hex.

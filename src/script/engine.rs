@@ -174,8 +174,9 @@ impl ScriptEngine {
         reply: &mut ReplyBuf,
     ) -> Result<(), ScriptError> {
         let (version, doubles) = host.compat().unwrap_or((self.default_version, DoubleFormat::default()));
-        // Setting the version fails only if Lua is out of memory. The next run then tries again.
-        if version != self.version && api::set_version(&self.sandbox.redis, version).is_ok() {
+        // Setting the version fails only if Lua is out of memory. The next run then tries again. Comparing addresses
+        // saves a call of `memcmp`, and setting an equal version does no harm.
+        if !std::ptr::eq(version, self.version) && api::set_version(&self.sandbox.redis, version).is_ok() {
             self.version = version;
         }
         let (result, proto, stopped) = self.run_with_host(host, doubles, || self.entry.run(function, args));
