@@ -441,8 +441,14 @@ fn replica_or_monitor(v: &CheckContext<'_>) -> Result<(), CmdError> {
 impl Server {
     /// Returns the error for the first of `reasons` that makes this node reject writes now. The caller chooses the
     /// order, because Redis has one for commands and another for scripts. Pass `MEMORY` only if the write needs memory.
-    #[inline]
+    #[inline(always)]
     pub fn check_writable(&self, reasons: &[SlowPathFlags]) -> CmdResult {
+        // Callers pass constants, so this is a single test.
+        let any = reasons.iter().fold(SlowPathFlags::empty(), |any, reason| any | *reason);
+        if self.exec.has_flag(any) { self.first_write_error(reasons) } else { Ok(()) }
+    }
+
+    fn first_write_error(&self, reasons: &[SlowPathFlags]) -> CmdResult {
         let Server { persistence, replication, config, .. } = self;
         reasons.iter().filter(|reason| self.exec.has_flag(**reason)).try_for_each(|reason| match *reason {
             SlowPathFlags::MEMORY if self.evict.out_of_memory => Err(CmdError::Oom),
