@@ -67,12 +67,16 @@ const MAX_AGGREGATE_LEN: i64 = 1 << 32;
 /// incomplete.
 #[inline(always)]
 pub fn next(bytes: &[u8]) -> Result<Option<(Element<'_>, &[u8])>, Malformed> {
-    // Fast path for short bulk strings, the most common element.
+    // Fast path for short bulk strings, the most common element, and for the usual replies to writes.
     match *bytes {
         [b'$', ones @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => parse_blob(b'$', usize::from(ones - b'0'), rest),
         [b'$', tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => {
             parse_blob(b'$', usize::from(10 * (tens - b'0') + (ones - b'0')), rest)
         }
+        [b':', digit @ b'0'..=b'9', b'\r', b'\n', ref rest @ ..] => {
+            Ok(Some((Element::Int((digit - b'0').into()), rest)))
+        }
+        [b'+', b'O', b'K', b'\r', b'\n', ref rest @ ..] => Ok(Some((Element::Status(&bytes[1..3]), rest))),
         _ => next_slow(bytes),
     }
 }

@@ -163,14 +163,31 @@ impl ReplyBuf {
     }
 
     /// Returns the message of the reply at offset `start` if that reply is an error.
+    #[inline]
     pub fn error_since(&self, start: usize) -> Option<Vec<u8>> {
+        match start.checked_sub(self.base) {
+            Some(at) if self.bytes.get(at) != Some(&b'-') => None,
+            _ => self.error_in_any_block(start),
+        }
+    }
+
+    fn error_in_any_block(&self, start: usize) -> Option<Vec<u8>> {
         self.slices(start..start + 1).next().filter(|first| *first == b"-")?;
         let line = self.since(start + 1);
         Some(line.strip_suffix(b"\r\n").unwrap_or(&line).to_vec())
     }
 
     /// Discards the unsent bytes from `len` on.
+    #[inline]
     pub fn truncate(&mut self, len: usize) {
+        if self.full.is_some() {
+            self.truncate_full_blocks(len);
+        }
+        self.bytes.truncate(len - self.base);
+    }
+
+    /// Makes the block that contains offset `len` the one that is being filled.
+    fn truncate_full_blocks(&mut self, len: usize) {
         if let Some(full) = &mut self.full
             && let Some(end) = full.discarded_from
         {
@@ -187,7 +204,6 @@ impl ReplyBuf {
                 self.bytes = block.into_vec();
             }
         }
-        self.bytes.truncate(len - self.base);
     }
 
     /// Removes the unsent bytes from `at` on and returns them.
