@@ -101,7 +101,11 @@ impl Clock {
 
     /// Updates the cached time, which then stays constant until the next call.
     pub fn refresh(&mut self) {
-        let ticks = ticks();
+        self.refresh_at(ticks());
+    }
+
+    /// Like `refresh`, for a caller that has just read `ticks`.
+    pub fn refresh_at(&mut self, ticks: u64) {
         self.stale_at = ticks.saturating_add(self.stale_after);
         let passed = ticks_to_ns(ticks.wrapping_sub(self.read_ticks));
         if passed < READ_EVERY_NS {

@@ -11,7 +11,7 @@
 //!
 //! Counterpart in C Redis: `isInsideYieldingLongCommand`, `server.in_exec`, `processEventsWhileBlocked`.
 
-use redstart_os::sys::clock::Clock;
+use redstart_os::sys::clock::{Clock, ticks};
 use redstart_store::config::MasterAddr;
 
 use super::checks::SlowPathFlags;
@@ -92,8 +92,13 @@ impl Exec {
     /// Opens an execution unit (a command, transaction or script), which must be closed with `Exec::close_unit`. The
     /// outermost unit refreshes the cached clock, and nested units see that same time.
     pub fn open_unit(&mut self, clock: &mut Clock) {
+        self.open_unit_at(clock, ticks());
+    }
+
+    /// Like `Exec::open_unit`, for a caller that has just read `ticks`.
+    pub fn open_unit_at(&mut self, clock: &mut Clock, ticks: u64) {
         if !self.units.is_open() {
-            clock.refresh();
+            clock.refresh_at(ticks);
         }
         self.units.depth += 1;
     }

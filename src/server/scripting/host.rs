@@ -179,15 +179,15 @@ impl Server {
         run: impl FnOnce(&mut dyn Host) -> R,
     ) -> R {
         let must_obey = caller.must_obey();
-        let running = self.script_run.running.insert(RunningScript::new(kind, must_obey));
-        let next_check = running.began.saturating_add(CHECK_INTERVAL_TICKS);
+        let began = self.script_run.running.insert(RunningScript::new(kind, must_obey)).began;
+        let next_check = began.saturating_add(CHECK_INTERVAL_TICKS);
         // A script replayed from the AOF has no client, but its commands may need client state, so create a fake
         // client.
         let fake_client = (caller.origin == Origin::Aof).then(|| self.clients.insert_fake_client());
         let client = fake_client.unwrap_or(caller.client);
         let caller = Caller { client, origin: Origin::Script, replayed: must_obey, ..caller };
         let repl_targets = Some(Targets::ALL);
-        self.exec.open_unit(&mut self.clock);
+        self.exec.open_unit_at(&mut self.clock, began);
         let mut host = ScriptHost {
             srv: self,
             command,
