@@ -3,6 +3,10 @@
 #include "ldo.h"
 #include "ltable.h"
 #include "ltm.h"
+#include "lvm.h"
+
+/* The call costs as much as the usual lookup. Other files still get a copy, because lvm.h declares it as extern. */
+extern inline __attribute__((always_inline)) void luaV_gettable(lua_State *, const TValue *, TValue *, StkId);
 
 REDSTART_INLINE const TValue *redstart_field(const Table *table, const TString *name) {
     Node *node = gnode(table, name->tsv.hash & (sizenode(table) - 1));
