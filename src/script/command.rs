@@ -22,7 +22,8 @@ use redstart_store::call::Args;
 
 use super::api::{ARGV_MAX, MAX_RETAINED_BYTES, NO_ARGUMENT, NO_HOST, RunContext, context_of, with_context};
 use super::convert::COUNTED;
-use super::raw::{StepBudget, bytes_at, push_string, raise_error};
+use super::internals::string_at;
+use super::raw::{StepBudget, push_string, raise_error};
 use super::{Verdict, debugger};
 
 /// # Safety
@@ -124,33 +125,28 @@ pub(super) fn push_argument(
     state: *mut ffi::lua_State,
     at: c_int,
 ) -> Option<&'static str> {
-    // SAFETY: `at` is a valid stack index, and the value's type is checked before it is read.
+    // SAFETY: `at` is a valid positive stack index, and the value's type is checked before it is read.
     unsafe {
-        match ffi::lua_type(state, at) {
-            ffi::LUA_TSTRING => {
-                let bytes = bytes_at(state, at);
-                let length = if bytes.len() > LONG_ARGUMENT_LEN {
-                    total_string_len(state)
-                } else {
-                    argv.bytes().len() + bytes.len()
-                };
-                if length > ARGV_MAX {
-                    return Some("ERR The arguments of the command are too long");
-                }
-                argv.push(bytes);
+        let mut len = 0;
+        let start = string_at(state, at, &raw mut len);
+        if !start.is_null() {
+            let total = if len > LONG_ARGUMENT_LEN { total_string_len(state) } else { argv.bytes().len() + len };
+            if total > ARGV_MAX {
+                return Some("ERR The arguments of the command are too long");
             }
-            ffi::LUA_TNUMBER => {
-                let number = ffi::lua_tonumber(state, at);
-                let is_integer = number as i64 as f64 == number && number.abs() < 1e17;
-                // Redis 7.0 passes negative zero as `-0`, and Redis 8 as `0`.
-                let is_negative_zero = number == 0.0 && number.is_sign_negative();
-                if is_integer && (!is_negative_zero || doubles == DoubleFormat::Short) {
-                    argv.push(num::format_i64(number as i64, &mut [0; num::MAX_DECIMAL_LEN]));
-                } else {
-                    push_double(argv, doubles, number);
-                }
+            argv.push(std::slice::from_raw_parts(start, len));
+        } else if ffi::lua_type(state, at) == ffi::LUA_TNUMBER {
+            let number = ffi::lua_tonumber(state, at);
+            let is_integer = number as i64 as f64 == number && number.abs() < 1e17;
+            // Redis 7.0 passes negative zero as `-0`, and Redis 8 as `0`.
+            let is_negative_zero = number == 0.0 && number.is_sign_negative();
+            if is_integer && (!is_negative_zero || doubles == DoubleFormat::Short) {
+                argv.push(num::format_i64(number as i64, &mut [0; num::MAX_DECIMAL_LEN]));
+            } else {
+                push_double(argv, doubles, number);
             }
-            _ => return Some("ERR Lua redis lib command arguments must be strings or integers"),
+        } else {
+            return Some("ERR Lua redis lib command arguments must be strings or integers");
         }
     }
     None

@@ -19,6 +19,11 @@ unsafe extern "C-unwind" {
     #[link_name = "redstart_postpone_gc"]
     pub fn postpone_gc(state: *mut lua_State, heap_size: usize);
 
+    /// Returns the bytes of a string and stores its length, or returns null for any other value. `index` must be
+    /// between 1 and the height of the stack.
+    #[link_name = "redstart_string_at"]
+    pub fn string_at(state: *mut lua_State, index: c_int, len: *mut usize) -> *const u8;
+
     /// Returns the size of the array part of the table on top of the stack. Returns -1 if the table has a hash part or
     /// a metatable, or if the value is no table.
     #[link_name = "redstart_plain_array_size"]

@@ -23,6 +23,13 @@ void redstart_postpone_gc(lua_State *L, size_t heap_size) {
     if (G(L)->gcstate == GCSpause && G(L)->GCthreshold < heap_size) G(L)->GCthreshold = heap_size;
 }
 
+const char *redstart_string_at(lua_State *L, int index, size_t *len) {
+    const TValue *value = L->base + (index - 1);
+    if (!ttisstring(value)) return NULL;
+    *len = tsvalue(value)->len;
+    return svalue(value);
+}
+
 int redstart_plain_array_size(lua_State *L) {
     if (!ttistable(L->top - 1)) return -1;
     const Table *table = hvalue(L->top - 1);
