@@ -208,7 +208,7 @@ mod tests {
         }
     }
 
-    /// Covers the integer path of `include/redstart/numbers.h` and the inputs that it must leave to `strtod`.
+    /// Covers the fast paths of `include/redstart/numbers.h` and the inputs that it must leave to `strtod`.
     #[test]
     fn lua_tonumber_matches_strtod() {
         let lua = mlua::Lua::new();
@@ -217,6 +217,12 @@ mod tests {
         let long = ["9007199254740993", "999999999999999999", "-9999999999999999999", "123456789012345678901234"];
         for text in ["0", "007", "-12", "+12", "1e3", "1.5", "12a", "-", "--1", ""].into_iter().chain(long) {
             assert_eq!(parse(text), text.parse().ok(), "{text}");
+        }
+        let fractions = ["1.", ".5", ".", "-0.1", "1.2.3", "1.5e3", "1.5a", "0.30000000000000", "900719925474099.3"];
+        let digits = "9007199254740993171";
+        let cuts = (1..=digits.len()).flat_map(|end| (0..end).map(move |dot| (&digits[..dot], &digits[dot..end])));
+        for text in cuts.map(|(whole, part)| format!("{whole}.{part}")).chain(fractions.map(String::from)) {
+            assert_eq!(parse(&text), text.parse().ok(), "{text}");
         }
         assert_eq!([" 12", "12 ", "0x10"].map(parse), [12.0, 12.0, 16.0].map(Some));
         assert_eq!(lua.load("return 1 / tonumber('-0')").eval::<f64>().unwrap(), f64::NEG_INFINITY);

@@ -1,6 +1,7 @@
-/* Formats integers without sprintf, which dominates the cost of `"key:" .. i`, and parses them without strtod, which
- * dominates that of `tonumber(ARGV[1])`. */
+/* Formats integers without sprintf, which dominates the cost of `"key:" .. i`, and parses integers and short
+ * decimal fractions without strtod, which dominates that of `tonumber(ARGV[1])`. */
 
+#include <float.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -22,9 +23,19 @@ static inline double redstart_text_to_number(const char *text, char **end) {
     long long size = 0;
     /* 18 digits cannot overflow, and the conversion to double rounds as strtod does. */
     while (*next >= '0' && *next <= '9' && next - digits < 18) size = size * 10 + (*next++ - '0');
+    double number = (double)size;
+    /* With up to 15 digits both operands are exact, so the division rounds as strtod does, unless it rounds twice. */
+    if (*next == '.' && next != digits && next - digits <= 15 && FLT_EVAL_METHOD == 0) {
+        long long scale = 1;
+        for (next++; *next >= '0' && *next <= '9' && next - digits <= 15; next++) {
+            size = size * 10 + (*next - '0');
+            scale *= 10;
+        }
+        number = (double)size / (double)scale;
+    }
     if (next == digits || *next != '\0') return strtod(text, end);
     *end = (char *)next;
-    return digits == text ? (double)size : -(double)size;
+    return digits == text ? number : -number;
 }
 
 #undef lua_str2number
