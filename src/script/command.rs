@@ -10,6 +10,7 @@
 
 #![allow(unsafe_code)]
 
+use std::cell::RefCell;
 use std::os::raw::c_int;
 
 use mlua::{Lua, ffi};
@@ -19,9 +20,10 @@ use redstart_base::resp::{Argv, ReplyBuf};
 use redstart_base::{float, num};
 use redstart_store::call::Args;
 
-use super::api::{ARGV_MAX, MAX_RETAINED_BYTES, NO_ARGUMENT, NO_HOST, RunContext, lua_of};
+use super::api::{ARGV_MAX, MAX_RETAINED_BYTES, NO_ARGUMENT, NO_HOST, RunContext, context_of, with_context};
 use super::convert::COUNTED;
-use super::raw::{StepBudget, bytes_at, push_string, raise_error};
+use super::internals::string_at;
+use super::raw::{StepBudget, push_string, raise_error};
 use super::{Verdict, debugger};
 
 /// # Safety
@@ -56,7 +58,7 @@ unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
     // SAFETY: `run` has released its borrow of the `RunContext`. The reply buffer is not modified while it is
     // converted.
     unsafe {
-        let (outcome, verdict) = run(lua_of(state), state);
+        let (outcome, verdict) = run(context_of(state), state);
         if verdict == Verdict::Stop {
             // The server has asked to abort the script. `check_timeout` makes the Lua instruction hook fire at the next
             // instruction, where the script then fails.
@@ -74,7 +76,7 @@ unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
                 push_reply(state, reply);
                 let failed = reply.first() == Some(&b'-');
                 if large {
-                    free_large_buffers(lua_of(state));
+                    with_context(context_of(state), |run| (run.argv, run.reply) = (Argv::new(), ReplyBuf::default()));
                 }
                 failed
             }
@@ -82,8 +84,8 @@ unsafe fn call_and_push_reply(state: *mut ffi::lua_State) -> bool {
     }
 }
 
-fn run(lua: &Lua, state: *mut ffi::lua_State) -> (CommandOutcome, Verdict) {
-    let Ok(Some(mut run)) = lua.try_app_data_mut::<RunContext>() else {
+fn run(context: &RefCell<RunContext>, state: *mut ffi::lua_State) -> (CommandOutcome, Verdict) {
+    let Ok(mut run) = context.try_borrow_mut() else {
         return (CommandOutcome::Rejected(NO_HOST), Verdict::Continue);
     };
     let run = &mut *run;
@@ -104,16 +106,12 @@ fn run(lua: &Lua, state: *mut ffi::lua_State) -> (CommandOutcome, Verdict) {
     };
     run.stopped |= verdict == Verdict::Stop;
     if run.debugging {
+        // SAFETY: mlua has created this state, and a Lua C function has free stack slots for the lookup.
+        let lua = unsafe { Lua::get_or_init_from_ptr(state) };
         debugger::log_command(lua, Args::of(&run.argv), run.reply.bytes());
     }
     let large = run.argv.memory() > MAX_RETAINED_BYTES || run.reply.capacity() > MAX_RETAINED_BYTES;
     (CommandOutcome::Replied(run.reply.bytes(), large), verdict)
-}
-
-fn free_large_buffers(lua: &Lua) {
-    if let Ok(Some(mut run)) = lua.try_app_data_mut::<RunContext>() {
-        (run.argv, run.reply) = (Argv::new(), ReplyBuf::default());
-    }
 }
 
 /// Before an argument longer than this is copied, the total length of all arguments is checked against `ARGV_MAX`.
@@ -127,33 +125,28 @@ pub(super) fn push_argument(
     state: *mut ffi::lua_State,
     at: c_int,
 ) -> Option<&'static str> {
-    // SAFETY: `at` is a valid stack index, and the value's type is checked before it is read.
+    // SAFETY: `at` is a valid positive stack index, and the value's type is checked before it is read.
     unsafe {
-        match ffi::lua_type(state, at) {
-            ffi::LUA_TSTRING => {
-                let bytes = bytes_at(state, at);
-                let length = if bytes.len() > LONG_ARGUMENT_LEN {
-                    total_string_len(state)
-                } else {
-                    argv.bytes().len() + bytes.len()
-                };
-                if length > ARGV_MAX {
-                    return Some("ERR The arguments of the command are too long");
-                }
-                argv.push(bytes);
+        let mut len = 0;
+        let start = string_at(state, at, &raw mut len);
+        if !start.is_null() {
+            let total = if len > LONG_ARGUMENT_LEN { total_string_len(state) } else { argv.bytes().len() + len };
+            if total > ARGV_MAX {
+                return Some("ERR The arguments of the command are too long");
             }
-            ffi::LUA_TNUMBER => {
-                let number = ffi::lua_tonumber(state, at);
-                let is_integer = number as i64 as f64 == number && number.abs() < 1e17;
-                // Redis 7.0 passes negative zero as `-0`, and Redis 8 as `0`.
-                let is_negative_zero = number == 0.0 && number.is_sign_negative();
-                if is_integer && (!is_negative_zero || doubles == DoubleFormat::Short) {
-                    argv.push(num::format_i64(number as i64, &mut [0; num::MAX_DECIMAL_LEN]));
-                } else {
-                    push_double(argv, doubles, number);
-                }
+            argv.push(std::slice::from_raw_parts(start, len));
+        } else if ffi::lua_type(state, at) == ffi::LUA_TNUMBER {
+            let number = ffi::lua_tonumber(state, at);
+            let is_integer = number as i64 as f64 == number && number.abs() < 1e17;
+            // Redis 7.0 passes negative zero as `-0`, and Redis 8 as `0`.
+            let is_negative_zero = number == 0.0 && number.is_sign_negative();
+            if is_integer && (!is_negative_zero || doubles == DoubleFormat::Short) {
+                argv.push(num::format_i64(number as i64, &mut [0; num::MAX_DECIMAL_LEN]));
+            } else {
+                push_double(argv, doubles, number);
             }
-            _ => return Some("ERR Lua redis lib command arguments must be strings or integers"),
+        } else {
+            return Some("ERR Lua redis lib command arguments must be strings or integers");
         }
     }
     None

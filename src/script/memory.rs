@@ -29,6 +29,8 @@ const MAX_ALLOCATION_SIZE: usize = 4 << 30;
 const LISTED_SIZES: RangeInclusive<usize> = size_of::<Block>()..=512;
 /// Maximum total size of the blocks in the free lists.
 const MAX_LISTED_BYTES: usize = 512 * 1024;
+/// `scripts/memcheck` turns the lists off, because Valgrind cannot see that a listed block is free.
+const KEEPS_BLOCKS: bool = !cfg!(test) || option_env!("REDSTART_MEMCHECK").is_none();
 
 type Block = *mut c_void;
 
@@ -66,6 +68,12 @@ impl AllocatorGuard {
         self.state
     }
 
+    /// Returns the bytes that the blocks in the free lists occupy.
+    pub fn unused_bytes(&self) -> usize {
+        // SAFETY: the only other reference to the lists exists during a call of `allocate`, which never calls this.
+        unsafe { (*self.lists).bytes }
+    }
+
     /// Returns the blocks of the free lists to the global allocator.
     pub fn release_unused(&self) {
         // SAFETY: the only other reference to the lists exists during a call of `allocate`, which never calls this.
@@ -87,6 +95,7 @@ impl Drop for AllocatorGuard {
 /// Freed blocks by their exact size. Each block begins with the pointer to the next one, or with null.
 struct FreeLists {
     first: [Block; *LISTED_SIZES.end() + 1],
+    /// The total size of the blocks, each rounded up to its alignment, as the global allocator does.
     bytes: usize,
 }
 
@@ -98,7 +107,7 @@ impl FreeLists {
     #[inline]
     fn pop(&mut self, size: usize) -> Option<Block> {
         let first = self.first.get_mut(size).filter(|first| !first.is_null())?;
-        self.bytes -= size;
+        self.bytes -= size.next_multiple_of(ffi::SYS_MIN_ALIGN);
         // SAFETY: `push` has stored the pointer in this block.
         let next = unsafe { first.cast::<Block>().read() };
         Some(std::mem::replace(first, next))
@@ -110,11 +119,12 @@ impl FreeLists {
     /// `block` must be an unused block of `size` bytes from `reallocate`.
     #[inline]
     unsafe fn push(&mut self, block: Block, size: usize) -> bool {
-        let has_room = LISTED_SIZES.contains(&size) && self.bytes + size <= MAX_LISTED_BYTES;
+        let bytes = self.bytes + size.next_multiple_of(ffi::SYS_MIN_ALIGN);
+        let has_room = KEEPS_BLOCKS && LISTED_SIZES.contains(&size) && bytes <= MAX_LISTED_BYTES;
         if has_room {
             // SAFETY: the block is large enough for a pointer, and aligned for it.
             unsafe { block.cast::<Block>().write(std::mem::replace(&mut self.first[size], block)) };
-            self.bytes += size;
+            self.bytes = bytes;
         }
         has_room
     }
@@ -200,8 +210,7 @@ mod tests {
     fn free_lists_are_reused_bounded_and_released() {
         let lua = Lua::new();
         let guard = AllocatorGuard::install(&lua).unwrap();
-        // SAFETY: Lua does not run while the field is read.
-        let listed = || unsafe { (*guard.lists).bytes };
+        let listed = || guard.unused_bytes();
         let fill = "kept = {} for i = 1, 20000 do local t = {} for j = 1, 5 do t[j] = i end kept[i] = t end";
         lua.load(fill).exec().unwrap();
         lua.load("kept = nil collectgarbage()").exec().unwrap();
