@@ -12,6 +12,8 @@ use crate::source::{Finding, Source, follows, paths_at, test_lines};
 pub const SHARING: &[&str] = &[
     "src/os/net/tls/",
     "src/base/shared_bytes.rs",
+    "src/script/api.rs",
+    "src/script/command.rs",
     "src/store/keyspace/entry/buffer.rs",
     "src/tools/stat/own_calls.rs",
 ];
