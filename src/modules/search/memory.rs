@@ -9,12 +9,18 @@ use redstart_store::keyspace::Keyspace;
 
 /// The limit without `maxmemory`.
 pub(super) const MAX_BYTES: usize = 512 << 20;
-const MIN_BYTES: u64 = 16 << 20;
+const MIN_BYTES: u64 = 64 << 20;
 
-/// Returns the most bytes that a query may hold now.
+/// Returns the most bytes that a query may hold.
 pub(super) fn query_limit(ks: &Keyspace) -> usize {
-    // The reply is a second copy of the rows, so a query gets half of the unused memory. A full server must still answer
-    // ordinary queries, and may exceed `maxmemory` by a quarter, as for unsent replies.
-    let bytes = (ks.unused_memory() / 2).max(ks.settings.memory_limit.bytes / 4);
-    bytes.clamp(MIN_BYTES, MAX_BYTES as u64) as usize
+    // The limit ignores the unused memory, because a full server must still be able to group its documents.
+    match ks.settings.memory_limit.bytes {
+        0 => MAX_BYTES,
+        maxmemory => (maxmemory / 2).clamp(MIN_BYTES, MAX_BYTES as u64) as usize,
+    }
+}
+
+/// Returns the end of the error message for a query that has exceeded `limit`, which can be at most `max`.
+pub(super) fn maxmemory_hint(limit: usize, max: usize) -> &'static str {
+    if limit < max { ". A higher maxmemory helps if it is more than twice this limit" } else { "" }
 }

@@ -68,11 +68,6 @@ impl Keyspace {
         MemoryBudget { claimed: 0, room, max: self.settings.max_string }
     }
 
-    /// Returns the unused part of `maxmemory`, or `u64::MAX` if there is no limit.
-    pub fn unused_memory(&self) -> u64 {
-        self.room_after_evicting(None)
-    }
-
     fn room_for_allocation(&self) -> u64 {
         self.room_after_evicting(self.settings.memory_limit.evictable)
     }

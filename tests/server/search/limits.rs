@@ -151,30 +151,49 @@ fn search_memory_follows_maxmemory_and_a_full_server_still_answers() {
     let mut call = |text: &str| client.call(&words(text).iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(call("FT.ALTER i SCHEMA ADD v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"), status("OK"));
     for n in 0..40 {
-        assert_eq!(call(&format!("HSET d{n} t y v abcd other {}", "-".repeat(10_000))), Reply::Int(3));
+        assert_eq!(call(&format!("HSET d{n} t y v abcd other {}", "-".repeat(40_000))), Reply::Int(3));
     }
     assert_eq!(call("CONFIG SET maxmemory 1"), status("OK"));
-    let (before, long) = (kilobytes(server, "VmHWM"), "-".repeat(1 << 20));
+    let (before, long) = (kilobytes(server, "VmHWM"), "-".repeat(4 << 20));
     let doubled = |times| format!("APPLY 'x' AS s{}", " APPLY format('%s%s',@s,@s) AS s".repeat(times));
     let repeats: String = (0..100).map(|n| format!(" other AS o{n}")).collect();
     for request in [
-        format!("FT.AGGREGATE i y {}", doubled(20)),
-        format!("FT.AGGREGATE i y {} LIMIT 0 1", doubled(24)),
-        format!("FT.AGGREGATE i y LOAD 1 __key {} GROUPBY 2 @__key @s", doubled(20)),
-        format!("FT.HYBRID i SEARCH y VSIM @v $v {} LIMIT 0 20 PARAMS 2 v abcd", doubled(21)),
+        format!("FT.AGGREGATE i y {}", doubled(22)),
+        format!("FT.AGGREGATE i y {} LIMIT 0 1", doubled(26)),
+        format!("FT.AGGREGATE i y LOAD 1 __key {} GROUPBY 2 @__key @s", doubled(22)),
+        format!("FT.HYBRID i SEARCH y VSIM @v $v {} LIMIT 0 20 PARAMS 2 v abcd", doubled(23)),
         format!("FT.SEARCH i y LIMIT 0 40 HIGHLIGHT TAGS {long} >"),
         format!("FT.SEARCH i y LIMIT 0 40 RETURN 3 t AS {long}"),
         format!("FT.SEARCH i y LIMIT 0 40 RETURN 300{repeats}"),
     ] {
         let reply = call(&request);
-        assert!(matches!(&reply, Reply::Error(_)) && reply.text().contains("more than 16 MiB"), "{}", &request[..40]);
+        assert!(matches!(&reply, Reply::Error(_)) && reply.text().contains("more than 64 MiB"), "{}", &request[..40]);
     }
-    assert!(kilobytes(server, "VmHWM") < before + (96 << 10));
+    assert!(kilobytes(server, "VmHWM") < before + (384 << 10));
     assert_eq!(call("FT.AGGREGATE i y LOAD *").list().len(), 41);
     assert_eq!(call("FT.SEARCH i y LIMIT 0 40 HIGHLIGHT RETURN 2 t other").list().len(), 81);
 
-    // Each cursor holds 12 MiB.
-    let cursor = format!("FT.AGGREGATE i y LOAD 1 __key {} SORTBY 1 @__key MAX 12 WITHCURSOR COUNT 1", doubled(19));
+    // Each cursor holds 48 MiB.
+    let cursor = format!("FT.AGGREGATE i y LOAD 1 __key {} SORTBY 1 @__key MAX 12 WITHCURSOR COUNT 1", doubled(21));
     (0..2).for_each(|_| assert_eq!(call(&cursor).list().len(), 2));
-    assert_eq!(call(&cursor), error("Too many open cursors: the limit is 4096 cursors or 32 MiB"));
+    assert_eq!(call(&cursor), error("Too many open cursors: the limit is 4096 cursors or 128 MiB"));
+}
+
+#[test]
+fn search_groups_may_take_64_mib_or_half_of_maxmemory() {
+    let (_server, client) = &mut start("", "x");
+    for n in 0..40 {
+        assert_eq!(client.call(&["HSET", &format!("d{n}"), "t", "y"]), Reply::Int(1));
+    }
+    for (maxmemory, doublings, fits) in [("64mb", 18, true), ("64mb", 20, false), ("400mb", 20, true)] {
+        assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", maxmemory]), status("OK"));
+        let steps = " APPLY format('%s%s',@s,@s) AS s".repeat(doublings);
+        let options = format!("LOAD 1 __key APPLY 'x' AS s{steps} GROUPBY 2 @__key @s GROUPBY 0 REDUCE COUNT 0");
+        let reply = run(client, "FT.AGGREGATE", "y", &options);
+        if fits {
+            assert_eq!(reply.list()[1].list()[1], bulk("40"));
+        } else {
+            assert!(reply.text().contains("64 MiB") && reply.text().contains("A higher maxmemory"), "{reply:?}");
+        }
+    }
 }

@@ -86,9 +86,8 @@ impl Meter {
     /// Records bytes that an expression produces.
     pub(super) fn compute(&mut self, bytes: usize) -> Result<(), CmdError> {
         self.computed = self.computed.saturating_add(bytes);
-        let max_computed = MAX_COMPUTED_BYTES.min(self.max_held);
-        if self.computed > max_computed {
-            let limit = max_computed >> 20;
+        if self.computed > MAX_COMPUTED_BYTES {
+            let limit = MAX_COMPUTED_BYTES >> 20;
             return Err(CmdError::text(format!("Expressions produce more than {limit} MiB for one row")));
         }
         self.work(bytes)
@@ -98,9 +97,10 @@ impl Meter {
     pub(super) fn hold(&mut self, bytes: usize) -> Result<(), CmdError> {
         self.held = self.held.saturating_add(bytes);
         if self.held > self.max_held {
-            let limit = self.max_held >> 20;
+            let (limit, hint) = (self.max_held >> 20, memory::maxmemory_hint(self.max_held, memory::MAX_BYTES));
             return Err(CmdError::text(format!(
-                "The aggregation needs more than {limit} MiB of memory. Use LIMIT or WITHCURSOR, or load fewer fields"
+                "The aggregation needs more than {limit} MiB of memory. Match fewer documents, load fewer fields or \
+                 form fewer groups. Without GROUPBY, LIMIT or WITHCURSOR can also help{hint}"
             )));
         }
         self.work(bytes)

@@ -20,6 +20,7 @@ use crate::search::deadline::Deadline;
 use crate::search::index::dictionary::{Dictionary, Postings, TermId};
 use crate::search::index::record::{self, Occurrence, Record};
 use crate::search::index::{FieldContents, Index};
+use crate::search::memory::maxmemory_hint;
 use crate::search::schema::{Definition, Field, FieldOptions};
 use crate::search::text::{STEM_MARK, is_within_edit_distance};
 
@@ -107,9 +108,9 @@ impl<'a, 'q> Resolver<'a, 'q> {
         self.memory += bytes;
         let max_memory = MAX_MEMORY.min(self.options.max_memory);
         if self.memory > max_memory {
-            let limit = max_memory >> 20;
+            let (limit, hint) = (max_memory >> 20, maxmemory_hint(max_memory, MAX_MEMORY));
             return Err(CmdError::text(format!(
-                "The terms of the query need more than {limit} MiB of memory. Use fewer or more specific operands"
+                "The terms of the query need more than {limit} MiB of memory. Use fewer or more specific operands{hint}"
             )));
         }
         Ok(())

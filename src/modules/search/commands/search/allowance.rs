@@ -5,6 +5,7 @@
 use redstart_store::call::{CmdError, CmdResult};
 
 use super::options::Request;
+use crate::search::memory;
 
 /// The most bytes of tags and separators in one reply.
 const MAX_MARKUP_BYTES: usize = 64 << 20;
@@ -23,9 +24,8 @@ impl Allowance {
     /// Counts tags and separators that are about to be written.
     pub(super) fn add_markup(&mut self, bytes: usize) -> CmdResult {
         self.markup = self.markup.saturating_add(bytes);
-        let max_bytes = MAX_MARKUP_BYTES.min(self.max_bytes);
-        if self.markup > max_bytes {
-            let limit = max_bytes >> 20;
+        if self.markup > MAX_MARKUP_BYTES {
+            let limit = MAX_MARKUP_BYTES >> 20;
             return Err(CmdError::text(format!(
                 "HIGHLIGHT and SUMMARIZE add more than {limit} MiB to the reply. Use shorter tags or a lower LIMIT"
             )));
@@ -37,9 +37,9 @@ impl Allowance {
     pub(super) fn add_returned(&mut self, bytes: usize) -> CmdResult {
         self.returned += bytes;
         if self.returned > self.max_bytes {
-            let limit = self.max_bytes >> 20;
+            let (limit, hint) = (self.max_bytes >> 20, memory::maxmemory_hint(self.max_bytes, memory::MAX_BYTES));
             return Err(CmdError::text(format!(
-                "The returned fields need more than {limit} MiB of memory. Use fewer fields or a lower LIMIT"
+                "The returned fields need more than {limit} MiB of memory. Use fewer fields or a lower LIMIT{hint}"
             )));
         }
         Ok(())
