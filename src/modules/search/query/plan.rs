@@ -315,6 +315,10 @@ impl Plan<'_> {
                     has_value(&self.operator, record)
                 })
             }
+            // `flat_map` adds to the cost of each document.
+            Operator::Numeric(_, ranges, keys) if keys.len() == 1 => {
+                collect(ranges.docs(keys[0].clone()), deadline) & universe
+            }
             Operator::Numeric(_, ranges, keys) => {
                 collect(keys.iter().flat_map(|keys| ranges.docs(keys.clone())), deadline) & universe
             }
