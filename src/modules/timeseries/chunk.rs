@@ -51,6 +51,9 @@ pub(super) struct Chunk {
     pub state: State,
 }
 
+/// A position from which reading can resume is worth its memory only if it skips this many samples.
+pub(super) const MIN_SKIPPED_SAMPLES: usize = 32;
+
 /// A sample of a compressed chunk, with what a decoder needs to continue from there.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cursor {
@@ -64,6 +67,10 @@ pub(super) struct Cursor {
 impl Cursor {
     pub(super) fn time(&self) -> u64 {
         self.state.last.time
+    }
+
+    pub(super) fn is_worth_keeping(&self) -> bool {
+        self.len as usize >= MIN_SKIPPED_SAMPLES
     }
 }
 

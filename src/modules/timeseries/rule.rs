@@ -6,6 +6,7 @@
 //! Counterpart in C Redis: `handleCompaction`, `upsertCompaction` and `CompactionDelRange`.
 
 use super::aggregator::{Accumulator, Aggregator, Bucket, Buckets};
+use super::chunk::MIN_SKIPPED_SAMPLES;
 use super::samples::Samples;
 use super::{Direction, MAX_TIME, Sample};
 
@@ -136,8 +137,9 @@ impl Rule {
                 (bucket.start, Accumulator::start(self.aggregator(), bucket.start, previous))
             }
         };
-        for sample in samples.scan(from, bucket.end - 1, Direction::Forward) {
-            if Some(sample.time) == upserted {
+        let has_resumed = from > bucket.start;
+        for (skipped, sample) in samples.scan(from, bucket.end - 1, Direction::Forward).enumerate() {
+            if Some(sample.time) == upserted && (has_resumed || skipped >= MIN_SKIPPED_SAMPLES) {
                 self.checkpoint = Some(Box::new(Checkpoint { time: sample.time, accumulator }));
             }
             accumulator.add(sample, Direction::Forward);

@@ -143,7 +143,7 @@ impl Samples {
             {
                 self.buffer_bytes = self.buffer_bytes + new.memory() - chunk.memory();
                 self.len += u64::from(old.is_none());
-                (self.chunks[index], self.cursor) = (new, before.map(Box::new));
+                (self.chunks[index], self.cursor) = (new, before.filter(Cursor::is_worth_keeping).map(Box::new));
                 return Ok(());
             }
             return self.rewrite_chunk(index, sample, |_| Ok(sample.value));

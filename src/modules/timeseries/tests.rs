@@ -143,13 +143,13 @@ fn timeseries_upsert_gives_the_same_chunks_as_encoding_them_again() {
 #[test]
 fn timeseries_checkpoint_of_a_rule_changes_no_result() {
     for (seed, (_, aggregator)) in (0..).zip(Aggregator::ALL.repeat(3)) {
-        let (mut rng, retention) = (Rng::new(seed), [0, 25, 90][seed as usize / Aggregator::ALL.len()]);
+        let (mut rng, retention) = (Rng::new(seed), [0, 75, 270][seed as usize / Aggregator::ALL.len()]);
         let [mut fast, mut plain] = [Encoding::Compressed; 2].map(|it| Series { retention, ..new_series(it) });
         let mut time = 0;
-        for step in 0..400 {
+        for step in 0..800 {
             let newest = fast.samples.last().unwrap_or_default().time;
             time = match rng.below(12) {
-                0 => newest.saturating_sub(rng.below(100)),
+                0 => newest.saturating_sub(rng.below(200)),
                 1..=3 => newest + rng.below(4),
                 _ => time + rng.below(3),
             };
@@ -157,7 +157,7 @@ fn timeseries_checkpoint_of_a_rule_changes_no_result() {
             plain.rules.iter_mut().for_each(|rule| rule.checkpoint = None);
             let [fast, plain] = [&mut fast, &mut plain].map(|series| {
                 if step == 10 {
-                    series.rules.push(Rule::new(b"destination", aggregator, Buckets { duration: 60, alignment: 0 }));
+                    series.rules.push(Rule::new(b"destination", aggregator, Buckets { duration: 180, alignment: 0 }));
                 }
                 let edits = if deletes {
                     Ok(series.delete(time, time + 3).1)
@@ -169,6 +169,18 @@ fn timeseries_checkpoint_of_a_rule_changes_no_result() {
             assert_eq!(fast, plain, "{seed} {step}");
         }
     }
+}
+
+#[test]
+fn timeseries_upsert_among_few_samples_takes_no_memory() {
+    let mut series = new_series(Encoding::Compressed);
+    series.rules.push(Rule::new(b"destination", Aggregator::Sum, Buckets { duration: 1000, alignment: 0 }));
+    for time in 0..20 {
+        series.add(Sample { time, value: 1.0 }, DuplicatePolicy::Last).unwrap();
+    }
+    let before = series.memory();
+    series.add(Sample { time: 19, value: 1.0 }, DuplicatePolicy::Last).unwrap();
+    assert!(series.memory() <= before);
 }
 
 #[test]
