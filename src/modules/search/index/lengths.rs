@@ -16,6 +16,11 @@ use super::{DocId, Index};
 pub(super) struct DocsByLength(BTreeMap<u32, RoaringBitmap>);
 
 impl DocsByLength {
+    /// Estimates the heap usage in bytes.
+    pub(super) fn memory(&self) -> usize {
+        self.0.values().map(|docs| size_of::<(u32, RoaringBitmap)>() + docs.serialized_size()).sum()
+    }
+
     pub(super) fn insert(&mut self, length: u32, doc: DocId) {
         let docs = self.0.entry(length).or_default();
         if docs.try_push(doc).is_err() {

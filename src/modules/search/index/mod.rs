@@ -257,7 +257,8 @@ impl Index {
 
     /// Estimates the heap usage in bytes.
     pub(super) fn memory(&self) -> usize {
-        self.document_memory() + self.fields.iter().map(|field| field.contents.memory()).sum::<usize>()
+        let fields: usize = self.fields.iter().map(|field| field.contents.memory()).sum();
+        self.document_memory() + fields + self.by_length.get().map_or(0, DocsByLength::memory)
     }
 
     /// Returns the position of `key` in `by_key`, and its document if it has one.
