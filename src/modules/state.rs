@@ -76,7 +76,7 @@ impl State {
 
     /// Updates the state for one change of the dataset.
     pub fn apply(&mut self, ks: &Keyspace, change: Change<'_>) {
-        self.search.apply(change);
+        self.search.apply(change, ks.written_part());
         self.labels.apply(ks, change);
     }
 

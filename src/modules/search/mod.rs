@@ -103,10 +103,10 @@ impl Search {
         (has_chinese && !self.skips_indexing).then_some(chinese::load_dictionary)
     }
 
-    /// Updates the indexes for one change of the dataset.
-    pub(crate) fn apply(&mut self, change: Change<'_>) {
+    /// Updates the indexes for one change of the dataset. `part` is the only part of the value that was written, if known.
+    pub(crate) fn apply(&mut self, change: Change<'_>, part: Option<&[u8]>) {
         match change {
-            Change::Written(INDEXED_DB, entry) => self.update(entry.key(), |index| index.on_written(entry)),
+            Change::Written(INDEXED_DB, entry) => self.update(entry.key(), |index| index.on_written(entry, part)),
             Change::ExpireChanged(INDEXED_DB, entry) => {
                 self.update(entry.key(), |index| index.on_expire_changed(entry))
             }

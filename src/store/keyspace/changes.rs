@@ -2,7 +2,7 @@
 //!
 //! The keyspace records a key whenever it modifies it or gives a command mutable access to it. Command handlers report
 //! nothing themselves. Delivery looks each recorded key up, so a subscriber receives the key's current state once,
-//! however often the command has changed it.
+//! however often the command has changed it. A handler can spare subscribers work with [`Keyspace::write_part`].
 //!
 //! Invariants: only `keyspace` can borrow one of its databases mutably. A subscriber that applies every [`Change`] in
 //! order knows all stored keys, including those that are logically expired. Nothing is recorded while the stream is
@@ -73,6 +73,8 @@ struct KeyRecord {
 /// The capacity, in records and in bytes of key names, that the log keeps after a delivery.
 const RETAINED_RECORDS: usize = 1024;
 const RETAINED_NAME_BYTES: usize = 32 * 1024;
+/// A longer name of a part is not kept, so the whole value counts as written.
+const MAX_PART_BYTES: usize = 1024;
 
 /// The changes that have not been delivered yet.
 #[derive(Default)]
@@ -86,6 +88,8 @@ pub(super) struct ChangeLog {
     databases: Vec<DbChange>,
     keys: Vec<KeyRecord>,
     names: Vec<u8>,
+    /// If not empty, all of `keys` are writes to this part of one value.
+    part: Vec<u8>,
 }
 
 impl ChangeLog {
@@ -101,6 +105,7 @@ impl ChangeLog {
     fn push(&mut self, db: DbId, key: &[u8], change: KeyChange) {
         let name = self.names.len()..self.names.len() + key.len();
         self.names.extend_from_slice(key);
+        self.part.clear();
         self.keys.push(KeyRecord { db, name, change });
         self.pending = !self.loading;
     }
@@ -129,6 +134,13 @@ impl ChangeLog {
         self.pending = !self.loading;
     }
 
+    fn limit_to_part(&mut self, key: &[u8], part: &[u8]) {
+        let writes_key = |it: &KeyRecord| it.change == KeyChange::Write && self.names[it.name.clone()] == *key;
+        if part.len() <= MAX_PART_BYTES && !self.keys.is_empty() && self.keys.iter().all(writes_key) {
+            part.clone_into(&mut self.part);
+        }
+    }
+
     /// Merges the records of each key into its first one.
     fn merge_duplicates(&mut self) {
         let ChangeLog { keys, names, .. } = self;
@@ -146,6 +158,7 @@ impl ChangeLog {
 
     fn clear(&mut self) {
         self.pending = false;
+        self.part.clear();
         self.databases.clear();
         self.keys.clear();
         self.keys.shrink_to(RETAINED_RECORDS);
@@ -181,6 +194,23 @@ impl Keyspace {
         let log = &mut self.changes;
         log.loading = loading;
         log.pending = !(loading || log.databases.is_empty() && log.keys.is_empty());
+    }
+
+    /// Runs `write`, which may change only one part of the value of `key`, and not its expire time. The type of the value
+    /// defines what `part` means: for a JSON document, it is a path.
+    #[inline]
+    pub fn write_part<R>(&mut self, key: &[u8], part: &[u8], write: impl FnOnce(&mut Keyspace) -> R) -> R {
+        let is_first = self.changes.enabled && self.changes.keys.is_empty();
+        let result = write(self);
+        if is_first {
+            self.changes.limit_to_part(key, part);
+        }
+        result
+    }
+
+    /// During a delivery, returns the part that [`Keyspace::write_part`] was given, if nothing else has been written.
+    pub fn written_part(&self) -> Option<&[u8]> {
+        (!self.changes.part.is_empty()).then_some(self.changes.part.as_slice())
     }
 
     /// Returns true if there are changes to deliver.
@@ -229,6 +259,24 @@ mod tests {
         ks.swap(DbId(0), DbId(1));
         assert!(!ks.has_changes());
         assert_eq!((ks.changes.keys.capacity(), ks.changes.databases.capacity()), (0, 0));
+    }
+
+    #[test]
+    fn key_changes_name_a_part_only_if_nothing_else_was_written() {
+        let mut ks = Keyspace::new(1, 1);
+        ks.set_changes_enabled(true);
+        for (before, key, after) in [(true, "a", false), (false, "a", false), (false, "b", false), (false, "a", true)] {
+            if before {
+                insert(&mut ks, 0, "a");
+            }
+            ks.write_part(b"a", b"part", |ks| insert(ks, 0, key));
+            if after {
+                insert(&mut ks, 0, "a");
+            }
+            let expected = (!before && !after && key == "a").then_some(&b"part"[..]);
+            ks.deliver_changes(|ks, _| assert_eq!(ks.written_part(), expected));
+            assert_eq!(ks.written_part(), None);
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use redstart_store::keyspace::Keyspace;
 
 use super::{NO_ARRAY, NO_KEY, NO_PATH, READ_SPEC, Update, WRITE_SPEC};
 use super::{budget_for, check_max_args, event, optional_path, parse_value, path_at};
-use super::{reply_each, reply_updated, restore_emptied, wrong_type};
+use super::{reply_each, reply_updated, restore_emptied, within_path, wrong_type};
 use crate::json::packed::ContainerKind;
 use crate::json::{ArrayRef, Document, Json, Path, to_text};
 
@@ -39,7 +39,7 @@ fn nearest_element(index: i64, len: usize) -> usize {
 pub(super) const ARRAPPEND: DataCommand = Command::new(
     |ks, call| match call.args.len() {
         ..4 => Err(CmdError::Arity("json.arrappend".into())),
-        _ => insert(ks, call, None),
+        _ => within_path(ks, call, |ks, call| insert(ks, call, None)),
     },
     Spec {
         name: "json.arrappend",
@@ -52,7 +52,7 @@ pub(super) const ARRAPPEND: DataCommand = Command::new(
 );
 
 pub(super) const ARRINSERT: DataCommand = Command::new(
-    |ks, call| insert(ks, call, Some(call.args.int(3)?)),
+    |ks, call| within_path(ks, call, |ks, call| insert(ks, call, Some(call.args.int(3)?))),
     Spec {
         name: "json.arrinsert",
         arity: -5,
@@ -95,7 +95,7 @@ fn insert(ks: &mut Keyspace, call: &mut Call<'_>, index: Option<i64>) -> CmdResu
 }
 
 pub(super) const ARRPOP: DataCommand = Command::new(
-    pop,
+    |ks, call| if call.args.is(2, "FORMAT") { pop(ks, call) } else { within_path(ks, call, pop) },
     Spec {
         name: "json.arrpop",
         keys: &[KeySpec::one(1, KeyFlags::RW.or(KeyFlags::ACCESS).or(KeyFlags::DELETE))],
@@ -138,7 +138,7 @@ fn pop(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub(super) const ARRTRIM: DataCommand = Command::new(
-    trim,
+    |ks, call| within_path(ks, call, trim),
     Spec {
         name: "json.arrtrim",
         arity: 5,

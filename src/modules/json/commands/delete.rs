@@ -7,7 +7,7 @@ use redstart_store::call::{Call, CmdResult};
 use redstart_store::command::spec::*;
 use redstart_store::keyspace::Keyspace;
 
-use super::{Update, WRITE_SPEC, budget_for, event, optional_path};
+use super::{Update, WRITE_SPEC, budget_for, event, optional_path, within_path};
 use crate::json::node::Node;
 use crate::json::packed::ContainerKind;
 use crate::json::update::Targets;
@@ -20,10 +20,14 @@ const DELETE_SPEC: Spec = Spec {
     ..WRITE_SPEC
 };
 
-pub(super) const DEL: DataCommand =
-    Command::new(delete, Spec { name: "json.del", undo: Undo::RemoveElements, ..DELETE_SPEC });
-pub(super) const FORGET: DataCommand =
-    Command::new(delete, Spec { name: "json.forget", undo: Undo::RemoveElements, ..DELETE_SPEC });
+pub(super) const DEL: DataCommand = Command::new(
+    |ks, call| within_path(ks, call, delete),
+    Spec { name: "json.del", undo: Undo::RemoveElements, ..DELETE_SPEC },
+);
+pub(super) const FORGET: DataCommand = Command::new(
+    |ks, call| within_path(ks, call, delete),
+    Spec { name: "json.forget", undo: Undo::RemoveElements, ..DELETE_SPEC },
+);
 
 fn delete(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     let (key, path) = (call.arg(1), optional_path(call, 2)?);
@@ -49,7 +53,7 @@ fn delete(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub(super) const CLEAR: DataCommand = Command::new(
-    clear,
+    |ks, call| within_path(ks, call, clear),
     Spec {
         name: "json.clear",
         since: "2.0.0",

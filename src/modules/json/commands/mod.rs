@@ -105,6 +105,15 @@ fn optional_path<'a>(call: &Call<'a>, index: usize) -> Result<Path<'a>, CmdError
     if index < call.args.len() { path_at(call, index) } else { Ok(Path::LEGACY_ROOT) }
 }
 
+/// Runs a command that writes only at the path in argument 2, so that an index of other paths can ignore it.
+#[inline]
+fn within_path(ks: &mut Keyspace, call: &mut Call<'_>, handler: DataHandler) -> CmdResult {
+    let path: &[u8] = if call.args.len() > 2 { call.arg(2) } else { b"$" };
+    // An index parses the path again, without the rule of `path_at` for trailing spaces.
+    let path: &[u8] = if path.last() == Some(&b' ') { b"$" } else { path };
+    ks.write_part(call.arg(1), path, |ks| handler(ks, call))
+}
+
 /// Creates or replaces a whole document. The keyspace can free a large old document in the background.
 fn store(ks: &mut Keyspace, key: &[u8], root: Node, call: &mut Call<'_>) {
     let document = Document::new(root);

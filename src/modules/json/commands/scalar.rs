@@ -9,7 +9,8 @@ use redstart_store::command::spec::*;
 use redstart_store::keyspace::Keyspace;
 
 use super::get::write_number;
-use super::{Update, WRITE_SPEC, check_max_args, event, parse_value, path_at, reply_each, reply_updated, wrong_type};
+use super::{Update, WRITE_SPEC, check_max_args, event, parse_value, path_at};
+use super::{reply_each, reply_updated, within_path, wrong_type};
 use crate::json::node::Node;
 use crate::json::number::Operation;
 use crate::json::{Json, Number, Path};
@@ -17,7 +18,7 @@ use crate::json::{Json, Number, Path};
 const NUMBER_SPEC: Spec = Spec { arity: 4, syntax: "key path value:double", ..WRITE_SPEC };
 
 pub(super) const NUMINCRBY: DataCommand = Command::new(
-    |ks, call| calculate(ks, call, Operation::Add, event("json.numincrby")),
+    |ks, call| within_path(ks, call, |ks, call| calculate(ks, call, Operation::Add, event("json.numincrby"))),
     Spec {
         name: "json.numincrby",
         summary: "Adds a number to the numbers at a path.",
@@ -27,7 +28,7 @@ pub(super) const NUMINCRBY: DataCommand = Command::new(
 );
 
 pub(super) const NUMMULTBY: DataCommand = Command::new(
-    |ks, call| calculate(ks, call, Operation::Multiply, event("json.nummultby")),
+    |ks, call| within_path(ks, call, |ks, call| calculate(ks, call, Operation::Multiply, event("json.nummultby"))),
     Spec {
         name: "json.nummultby",
         summary: "Multiplies the numbers at a path by a number.",
@@ -37,7 +38,7 @@ pub(super) const NUMMULTBY: DataCommand = Command::new(
 );
 
 pub(super) const NUMPOWBY: DataCommand = Command::new(
-    |ks, call| calculate(ks, call, Operation::Power, event("json.numpowby")),
+    |ks, call| within_path(ks, call, |ks, call| calculate(ks, call, Operation::Power, event("json.numpowby"))),
     Spec {
         name: "json.numpowby",
         summary: "Raises the numbers at a path to a power.",
@@ -105,7 +106,7 @@ fn reply_numbers(reply: &mut ReplyBuf, path: &Path<'_>, results: Vec<Option<Numb
 }
 
 pub(super) const TOGGLE: DataCommand = Command::new(
-    toggle,
+    |ks, call| within_path(ks, call, toggle),
     Spec {
         name: "json.toggle",
         arity: 3,
@@ -134,7 +135,7 @@ fn toggle(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
 }
 
 pub(super) const STRAPPEND: DataCommand = Command::new(
-    append,
+    |ks, call| if call.args.len() > 3 { within_path(ks, call, append) } else { append(ks, call) },
     Spec {
         name: "json.strappend",
         arity: -3,

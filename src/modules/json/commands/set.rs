@@ -8,7 +8,7 @@ use redstart_store::call::{Call, CmdError, CmdResult};
 use redstart_store::command::spec::*;
 use redstart_store::keyspace::{Keyspace, MemoryBudget};
 
-use super::{WRITE_SPEC, budget_for, event, memory_for, parse_value, path_at, restore_emptied, store};
+use super::{WRITE_SPEC, budget_for, event, memory_for, parse_value, path_at, restore_emptied, store, within_path};
 use crate::json::builder::Parsed;
 use crate::json::limits::TOO_DEEP;
 use crate::json::node::Node;
@@ -39,7 +39,7 @@ fn restore_emptied_object(ks: &mut Keyspace, key: &[u8], path: &Path<'_>, call: 
 }
 
 pub(super) const SET: DataCommand = Command::new(
-    set,
+    |ks, call| within_path(ks, call, set),
     Spec {
         name: "json.set",
         summary: "Creates a document, replaces the values at a path, or adds a member to an object.",
@@ -129,7 +129,7 @@ fn plan_set<'p>(
 }
 
 pub(super) const MERGE: DataCommand = Command::new(
-    merge,
+    |ks, call| within_path(ks, call, merge),
     Spec {
         name: "json.merge",
         since: "2.6.0",

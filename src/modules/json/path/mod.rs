@@ -126,6 +126,28 @@ impl<'a> Path<'a> {
         self.segments.is_empty()
     }
 
+    /// Returns true if no write at the path `written` can change the matches of this path, in any document. That is
+    /// certain if the two paths name different members at the same depth.
+    pub(crate) fn is_independent_of(&self, written: &Path<'_>) -> bool {
+        // A filter can read values outside its matches.
+        let has_filter = |segment: &Segment<'_>| match segment {
+            Segment::Step(_) => false,
+            Segment::Children(selectors) | Segment::Descendants(selectors) => {
+                selectors.iter().any(|selector| matches!(selector, Selector::Filter(_)))
+            }
+        };
+        for pair in self.segments.iter().zip(&written.segments) {
+            match pair {
+                (Segment::Descendants(_), _) | (_, Segment::Descendants(_)) => break,
+                (Segment::Step(Step::Name(name)), Segment::Step(Step::Name(other))) if name[..] != other[..] => {
+                    return !self.segments.iter().any(has_filter);
+                }
+                _ => {}
+            }
+        }
+        false
+    }
+
     /// Returns true if the path consists of one name.
     #[inline]
     pub(super) fn is_member_of_root(&self) -> bool {

@@ -92,3 +92,26 @@ fn json_path_regular_expressions_are_limited() {
         select(&document, &format!("$[?@=~'{}{}']", "(".repeat(99), ")".repeat(99))).unwrap_err().contains("nested")
     );
 }
+
+#[test]
+fn json_path_is_independent_of_a_write_only_if_they_name_different_members() {
+    for (read, written, expected) in [
+        ("$.list[*].tag", "$.visits", true),
+        ("$.list[*].tag", "list[3].visits", true),
+        ("$.list[*].tag", "$.list[?(@.tag==1)].visits", true),
+        ("$.a..b", "$.c..b", true),
+        ("$.list[*].tag", "$.list[3].tag", false),
+        ("$.list[1].tag", "$.list[0]", false),
+        ("$.a", "$.a.b", false),
+        ("$.a", "$", false),
+        ("$.*.b", "$.a.b", false),
+        ("$.a", "$['b','a']", false),
+        ("$..a.b", "$.c.a.b", false),
+        ("$.c.a.b", "$..a.b", false),
+        ("$.list[?(@.id==$.chosen)].tag", "$.chosen", false),
+        ("$.list[?(@.on==true)].tag", "$.list[0].on", false),
+    ] {
+        let [path, other] = [read, written].map(|text| Path::parse(text.as_bytes()).unwrap());
+        assert_eq!(path.is_independent_of(&other), expected, "{read} {written}");
+    }
+}

@@ -41,8 +41,9 @@ use self::vectors::VectorField;
 use super::deadline::Deadline;
 use super::document::Document;
 use super::filter;
-use super::schema::{Definition, Field, FieldKind, FieldOptions};
+use super::schema::{Definition, Field, FieldKind, FieldOptions, KeyType};
 use crate::bytes;
+use crate::json::Path;
 
 pub(crate) type DocId = u32;
 pub(crate) type DocsByKey<'a> = std::iter::Map<Items<'a, Abbreviated>, fn(Abbreviated) -> DocId>;
@@ -276,11 +277,27 @@ impl Index {
         self.locate(key).1
     }
 
-    /// Brings the index up to date with a key that may have a new value.
-    pub(super) fn on_written(&mut self, entry: EntryRef<'_>) {
-        if self.definition.covers(entry.key()) {
+    /// Brings the index up to date with a key that may have a new value, or only a new `part` of it.
+    pub(super) fn on_written(&mut self, entry: EntryRef<'_>, part: Option<&[u8]>) {
+        let key = entry.key();
+        // A key that has no document may be new, or may have to count as a failure again.
+        let is_current = |part: &[u8]| !self.is_scanning() && self.ignores_path(part) && self.find(key).is_some();
+        if self.definition.covers(key) && !part.is_some_and(is_current) {
             self.index_entry(entry, BEFORE_ANY_EXPIRY);
         }
+    }
+
+    /// Returns true if a write at the JSON path `written` cannot change how a document is indexed.
+    fn ignores_path(&self, written: &[u8]) -> bool {
+        let Definition { key_type: KeyType::Json, filter: None, fields, language_field, score_field, .. } =
+            &self.definition
+        else {
+            return false;
+        };
+        let mut paths = fields.iter().map(|field| &field.path).chain(language_field).chain(score_field);
+        Path::parse(written).is_ok_and(|written| {
+            !written.is_root() && paths.all(|path| Path::parse(path).is_ok_and(|path| path.is_independent_of(&written)))
+        })
     }
 
     pub(super) fn on_expire_changed(&mut self, entry: EntryRef<'_>) {

@@ -307,3 +307,26 @@ fn search_groups_by_length_count_as_index_memory() {
     call(client, "FT.SEARCH i * NOCONTENT LIMIT 0 1");
     assert!(memory(client) > before);
 }
+
+#[test]
+fn search_follows_json_writes_at_and_beside_the_indexed_paths() {
+    let (_server, client) = &mut start("");
+    call(client, "FT.CREATE i ON JSON SCORE_FIELD $.score SCHEMA $.list[*].tag AS g TAG $.list[0].n AS n NUMERIC");
+    call(client, r#"JSON.SET d $ {"visits":0,"score":1,"list":[{"tag":"x","n":1,"m":1},{"tag":"y","n":2}]}"#);
+    for (change, query, expected) in [
+        ("JSON.NUMINCRBY d $.visits 1", "@g:{x}·@n:[1·1]", "d"),
+        ("JSON.DEL d $.list[0].m", "@g:{x}·@n:[1·1]", "d"),
+        ("JSON.NUMINCRBY d $..n 4", "@n:[5·5]", "d"),
+        ("JSON.STRAPPEND d list[0].tag \"z\"", "@g:{xz}", "d"),
+        ("JSON.ARRPOP d $.list 0", "@n:[6·6]·-@g:{xz}", "d"),
+        ("MULTI; JSON.SET d $.list[0].n 7; JSON.NUMINCRBY d $.visits 1; EXEC", "@n:[7·7]", "d"),
+        ("JSON.MERGE d $.list[0] {\"n\":true}", "*", ""),
+        ("JSON.NUMINCRBY d $.visits 1", "*", ""),
+        ("JSON.DEL d $.*[0].n", "@g:{y}", "d"),
+    ] {
+        call(client, change);
+        assert_eq!(found(client, query), expected, "{change}");
+    }
+    let reply = call(client, "JSON.SET d $.score 0.5; FT.SEARCH i * NOCONTENT WITHSCORES SCORER DOCSCORE");
+    assert_eq!(reply.list()[2].text(), "0.5");
+}
