@@ -18,6 +18,7 @@ use std::ops::RangeInclusive;
 use std::os::raw::c_void;
 
 use mlua::{Lua, ffi};
+use redstart_store::ds::size_class;
 
 /// Lua allocations of at least this size may fail with an out-of-memory error in the script. Growing the Lua stack for
 /// a C function needs far less, so it never fails.
@@ -95,7 +96,7 @@ impl Drop for AllocatorGuard {
 /// Freed blocks by their exact size. Each block begins with the pointer to the next one, or with null.
 struct FreeLists {
     first: [Block; *LISTED_SIZES.end() + 1],
-    /// The total size of the blocks, each rounded up to its alignment, as the global allocator does.
+    /// The total size of the blocks, each rounded up to its size class, as `used_memory` counts them.
     bytes: usize,
 }
 
@@ -107,7 +108,7 @@ impl FreeLists {
     #[inline]
     fn pop(&mut self, size: usize) -> Option<Block> {
         let first = self.first.get_mut(size).filter(|first| !first.is_null())?;
-        self.bytes -= size.next_multiple_of(ffi::SYS_MIN_ALIGN);
+        self.bytes -= size_class(size);
         // SAFETY: `push` has stored the pointer in this block.
         let next = unsafe { first.cast::<Block>().read() };
         Some(std::mem::replace(first, next))
@@ -119,7 +120,7 @@ impl FreeLists {
     /// `block` must be an unused block of `size` bytes from `reallocate`.
     #[inline]
     unsafe fn push(&mut self, block: Block, size: usize) -> bool {
-        let bytes = self.bytes + size.next_multiple_of(ffi::SYS_MIN_ALIGN);
+        let bytes = self.bytes + size_class(size);
         let has_room = KEEPS_BLOCKS && LISTED_SIZES.contains(&size) && bytes <= MAX_LISTED_BYTES;
         if has_room {
             // SAFETY: the block is large enough for a pointer, and aligned for it.

@@ -10,7 +10,7 @@ const DOUBLING_MAX: usize = 512;
 
 /// Rounds up to a size class of the allocator, which has four classes per power of two.
 #[inline]
-pub(super) fn size_class(len: usize) -> usize {
+pub fn size_class(len: usize) -> usize {
     let step = (len.next_power_of_two() / 8).max(16);
     (len + step - 1) & !(step - 1)
 }

@@ -25,3 +25,5 @@ pub mod table;
 mod valgrind;
 pub mod wheel;
 pub mod zset_tree;
+
+pub use buffer::size_class;

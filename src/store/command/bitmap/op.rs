@@ -38,11 +38,11 @@ pub(crate) const BITOP: DataCommand = Command::new(
 /// The number of bytes of the result that are computed at a time. A compressed string fits in one block, so it is
 /// decompressed only once.
 const BLOCK: usize = 32 * 1024;
+/// A result of up to this many bytes is cheaper to propagate than the commands that compute it.
+const MAX_PROPAGATED_RESULT: usize = 256;
 
 /// One BITOP command, as its operation and its sources.
 type Step<'a> = (&'static str, Vec<&'a [u8]>);
-/// A result of up to this many bytes is cheaper to propagate than the commands that compute it.
-const MAX_PROPAGATED_RESULT: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {

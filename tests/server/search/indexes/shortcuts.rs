@@ -302,7 +302,7 @@ fn search_groups_by_length_count_as_index_memory() {
     for n in 0..200 {
         call(client, &format!("HSET d:{n} t sea{}", "·boat".repeat(n % 5)));
     }
-    let memory = |client: &mut Client| client.info("search_used_memory_indexes").parse::<usize>().unwrap();
+    let memory = |client: &mut Client| client.info("mem_search_indexes").parse::<usize>().unwrap();
     let before = memory(client);
     call(client, "FT.SEARCH i * NOCONTENT LIMIT 0 1");
     assert!(memory(client) > before);
