@@ -52,8 +52,6 @@ pub struct Policy {
 const MAX_SAMPLING_ROUNDS: usize = 32;
 /// If this many rounds of sampling find no candidate in the segment that is due, the other segment supplies the victim.
 const SEGMENT_ROUNDS: usize = 8;
-/// If more databases than this have evictable keys, a round samples a random subset of them.
-const SAMPLED_DATABASES: f64 = 16.0;
 /// The number of recent samples over which the share of keys on probation is averaged.
 const SHARE_WINDOW: f64 = 1024.0;
 /// A key is not evicted while the other segment has a candidate whose LFU counter is lower by at least this much. A
@@ -91,20 +89,13 @@ impl Eviction {
         if policy.scope == KeyScope::Volatile {
             dbs.prepare_sampling();
         }
-        let counts = dbs.with_keys().map(|(_, db)| evictable_in(db, policy.scope)).filter(|count| *count > 0);
-        let (evictable, databases) =
-            counts.fold((0usize, 0usize), |(keys, databases), count| (keys + count, databases + 1));
+        let evictable: usize = dbs.with_keys().map(|(_, db)| evictable_in(db, policy.scope)).sum();
         if evictable == 0 {
             return None;
         }
         for round in 1..=MAX_SAMPLING_ROUNDS {
             for (i, db) in dbs.with_keys().filter(|(_, db)| db.count(policy.scope) > 0) {
-                let share = db.count(policy.scope) as f64 / evictable as f64;
-                let chance = sampling_chance(share, databases);
-                if chance < 1.0 && rng.next_u64() as f64 >= chance * u64::MAX as f64 {
-                    continue;
-                }
-                let weight = share / chance / SHARE_WINDOW;
+                let weight = db.count(policy.scope) as f64 / evictable as f64 / SHARE_WINDOW;
                 db.sample(policy.scope, samples, &mut self.draws, rng, |entry| {
                     if db.entries.is_hidden(entry.key()) {
                         return;
@@ -166,12 +157,6 @@ impl Eviction {
         }
         None
     }
-}
-
-/// Returns the probability that a round samples one of `databases` databases, which has this `share` of the evictable
-/// keys. A large database is sampled more often, so that many small ones do not supply all the candidates.
-fn sampling_chance(share: f64, databases: usize) -> f64 {
-    (SAMPLED_DATABASES * share).max(SAMPLED_DATABASES / databases as f64).min(1.0)
 }
 
 /// Returns an upper bound on the number of keys in `scope` that are not hidden.

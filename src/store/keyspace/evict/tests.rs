@@ -252,27 +252,3 @@ fn eviction_skips_candidates_that_were_deleted_or_persisted() {
     assert_eq!(fixture.evict(KeyScope::Volatile, Rank::Ttl).unwrap().1.into_bytes(), keys[0]);
     assert_eq!(fixture.evict(KeyScope::Volatile, Rank::Ttl), None);
 }
-
-#[test]
-fn eviction_samples_all_of_few_databases_and_a_bounded_number_of_many() {
-    assert!((1..=16).all(|databases| sampling_chance(1e-9, databases) >= 1.0));
-    let shares = (1..=1_000).map(|keys| f64::from(keys) / 500_500.0);
-    let sampled: f64 = shares.map(|share| sampling_chance(share, 1_000)).sum();
-    assert!((16.0..=32.0).contains(&sampled), "{sampled}");
-}
-
-#[test]
-fn eviction_finds_the_best_keys_in_a_large_database_among_many_small_ones() {
-    let mut fixture = Fixture { ks: Keyspace::new(200, 7), eviction: Eviction::default() };
-    for number in 0..200 {
-        let db = fixture.ks.database(number).unwrap();
-        let (keys, ttl) = if number == 150 { (2_000, 1_000) } else { (2, 9_000) };
-        for key in 0..keys {
-            fixture.put(db.0 as usize, &format!("key{key}"), Expire::At(NOW.plus(ttl)), 0);
-        }
-    }
-    let victims: Vec<_> = std::iter::from_fn(|| fixture.evict(KeyScope::Volatile, Rank::Ttl)).collect();
-    assert_eq!(victims.len(), 2_000 + 2 * 199);
-    let earliest = victims[..100].iter().filter(|(_, key)| key != "key0" && key != "key1").count();
-    assert!(earliest >= 80, "{earliest}");
-}
