@@ -102,16 +102,15 @@ fn hpersist(ks: &mut Keyspace, call: &mut Call<'_>) -> CmdResult {
     };
     delete_expired_fields(&mut hash, key, fields.clone(), call);
     let (mut persisted, mut subkeys) = (0, Subkeys::new(call.fx.mask));
+    // A mutable borrow makes the guard store the hash again, which a hash without TTLs does not need.
+    let has_ttls = hash.as_ref().expire_lower_bound().is_some();
     for field in fields {
-        // A mutable borrow makes the guard store the hash again, so it must wait for a field that changes.
-        let expire_at = Lookup::Hash(hash.as_ref()).expire_at(field);
-        if expire_at.flatten().is_some() {
-            hash.set_expire(field, None, seed);
+        if has_ttls && hash.set_expire(field, None, seed) {
             persisted += 1;
             subkeys.add(field);
             call.reply.int(1);
         } else {
-            call.reply.int(if expire_at.is_some() { NO_TTL } else { NO_FIELD });
+            call.reply.int(if hash.as_ref().contains(field) { NO_TTL } else { NO_FIELD });
         }
     }
     let is_empty = hash.is_empty();
