@@ -170,6 +170,11 @@ impl Record {
         Record { statistics, sections: ends.len() as u32, bytes: bytes.into() }
     }
 
+    /// Returns the number of fields that the index had when it made this record.
+    pub(super) fn field_count(&self) -> usize {
+        self.sections as usize - 1
+    }
+
     /// Returns the record of a document that has no fields yet.
     pub(super) fn of_key(key: &[u8]) -> Record {
         Record::new(Statistics::default(), &[key.len() as u32], key)

@@ -323,6 +323,7 @@ fn search_follows_json_writes_at_and_beside_the_indexed_paths() {
         ("JSON.MERGE d $.list[0] {\"n\":true}", "*", ""),
         ("JSON.NUMINCRBY d $.visits 1", "*", ""),
         ("JSON.DEL d $.*[0].n", "@g:{y}", "d"),
+        ("FT.ALTER i SKIPINITIALSCAN SCHEMA ADD $.list[0].tag AS b TAG; JSON.NUMINCRBY d $.visits 1", "@b:{y}", "d"),
     ] {
         call(client, change);
         assert_eq!(found(client, query), expected, "{change}");
