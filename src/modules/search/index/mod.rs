@@ -280,9 +280,9 @@ impl Index {
     /// Brings the index up to date with a key that may have a new value, or only a new `part` of it.
     pub(super) fn on_written(&mut self, entry: EntryRef<'_>, part: Option<&[u8]>) {
         let key = entry.key();
-        // A key that has no document may be new, or may have to count as a failure again.
         // FT.ALTER with SKIPINITIALSCAN leaves records without the new fields.
         let has_all_fields = |doc: DocId| self.record(doc).field_count() == self.definition.fields.len();
+        // A key that has no document may be new, or may have to count as a failure again.
         let is_current =
             |part: &[u8]| !self.is_scanning() && self.ignores_path(part) && self.find(key).is_some_and(has_all_fields);
         if self.definition.covers(key) && !part.is_some_and(is_current) {
