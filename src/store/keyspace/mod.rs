@@ -54,7 +54,7 @@ use self::changes::{ChangeLog, KeyChange};
 use self::db_list::DbList;
 use crate::call::effects::{Subkeys, Touched};
 use crate::call::{Args, Call, Class, CmdError, DbId, Effects, Event, Garbage};
-use crate::value::{Limits, Typed};
+use crate::value::{Limits, Typed, Value};
 
 /// A function that appends the collation key of a string. Strings sort in the byte order of their collation keys.
 pub type SortKey = fn(&[u8], &mut Vec<u8>);
@@ -649,7 +649,7 @@ impl Keyspace {
             let gone = self.dbs[index].take();
             self.restored_since_flush = 0;
             removed += gone.len() as u64;
-            if !lazy && gone.len() <= SYNC_FREE_KEYS && !gone.entries.needs_walk() {
+            if !lazy && is_quick_to_free(&gone) {
                 continue;
             }
             let bytes = gone.entries.held_bytes() + gone.wheel_bytes();
@@ -778,6 +778,19 @@ fn discard_expired(removed: RemovedValue, lazy: bool, fx: &mut Effects) {
     if !matches!(removed, RemovedValue::Plain) {
         discard_owned(removed, lazy, fx.mask.time_frees, fx);
     }
+}
+
+/// Returns true if freeing a flushed database is cheap enough for the event loop.
+fn is_quick_to_free(db: &Db) -> bool {
+    if !db.entries.needs_walk() {
+        return db.len() <= SYNC_FREE_KEYS;
+    }
+    let effort = |entry: EntryRef<'_>| entry.object().map_or(1, Value::free_effort);
+    let bytes = |entry: EntryRef<'_>| entry.block_size() + entry.external_len();
+    db.len() <= LAZY_EFFORT
+        && db.entries.held_bytes() < LAZY_BYTES
+        && db.entries.iter().map(effort).sum::<usize>() <= SYNC_FREE_EFFORT
+        && db.entries.iter().map(bytes).sum::<usize>() < LAZY_BYTES
 }
 
 fn discard_owned(removed: RemovedValue, lazy: bool, timed: bool, fx: &mut Effects) {

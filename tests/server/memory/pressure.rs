@@ -409,3 +409,14 @@ fn huge_pages_are_rebuilt_after_small_purges() {
         mapped + 4 * MB >= number(&mut client, "mem_huge_pages")
     });
 }
+
+#[test]
+fn flush_frees_only_a_large_database_in_the_background() {
+    let server = Server::with_config("");
+    let mut client = server.client();
+    for (bytes, freed_in_background) in [(1000, 0), (1_000_000, 1)] {
+        client.call(&["SET", "k", &"x".repeat(bytes)]);
+        client.call(&["FLUSHALL", "SYNC"]);
+        assert_eq!(number(&mut client, "lazyfreed_objects"), freed_in_background);
+    }
+}
