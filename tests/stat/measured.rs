@@ -190,8 +190,9 @@ fn pause_of_redis_stat_leaves_a_gap_and_no_spike() {
     server_with("").client().wait_server_ms(4000);
     let before = line(&mut browser, COMMANDS, 0).len();
     stat.signal(Signal::SIGCONT);
-    wait_for_rounds(&mut browser, 5);
-    assert!(line(&mut browser, MEMORY, 1)[before..].contains(&None));
+    // A slow page may first receive several rounds from before the pause.
+    wait_until("the gap", || line(&mut browser, MEMORY, 1)[before..].contains(&None));
+    wait_for_rounds(&mut browser, 4);
     // No rate exceeds that of one sample per round.
     let rates = line(&mut browser, COMMANDS, 1);
     assert!(rates[before..].iter().flatten().all(|rate| *rate < 40.0), "{rates:?}");

@@ -77,9 +77,9 @@ fn failed_bgsave_is_retried() {
 #[test]
 #[ignore = "slow"]
 fn retries_of_a_failing_bgsave_do_not_slow_down() {
-    let (server, mut client) = start_with_slow_save("3600 1");
+    let server = Server::with_config("save 3600 1\n");
     std::fs::create_dir_all(server.dir.join("dump.rdb/entry")).unwrap();
-    client.call(&["BGSAVE"]);
+    server.client().call(&["BGSAVE"]);
     for retries in 1..=4 {
         wait_until("the next retry", || server.log().matches("Retrying the save").count() >= retries);
     }
