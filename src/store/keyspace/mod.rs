@@ -172,6 +172,9 @@ const SYNC_FREE_EFFORT: usize = 1024;
 const LAZY_BYTES: usize = 256 * 1024;
 /// A database with more keys than this is always freed on the background thread.
 const SYNC_FREE_KEYS: usize = 4096;
+/// The limits for a database whose values must be freed one by one. They are low, because FLUSHALL frees many databases.
+const SYNC_WALK_EFFORT: usize = 64;
+const SYNC_WALK_BYTES: usize = 256 * 1024;
 const SYNC_FREE_BYTES: usize = 64 * 1024 * 1024;
 
 pub mod event {
@@ -785,12 +788,12 @@ fn is_quick_to_free(db: &Db) -> bool {
     if !db.entries.needs_walk() {
         return db.len() <= SYNC_FREE_KEYS;
     }
-    let effort = |entry: EntryRef<'_>| entry.object().map_or(1, Value::free_effort);
+    let effort = |entry: EntryRef<'_>| entry.object().map_or(1, Value::free_effort).max(1);
     let bytes = |entry: EntryRef<'_>| entry.block_size() + entry.external_len();
-    db.len() <= LAZY_EFFORT
-        && db.entries.held_bytes() < LAZY_BYTES
-        && db.entries.iter().map(effort).sum::<usize>() <= SYNC_FREE_EFFORT
-        && db.entries.iter().map(bytes).sum::<usize>() < LAZY_BYTES
+    db.len() <= SYNC_WALK_EFFORT
+        && db.entries.held_bytes() < SYNC_WALK_BYTES
+        && db.entries.iter().map(effort).sum::<usize>() <= SYNC_WALK_EFFORT
+        && db.entries.iter().map(bytes).sum::<usize>() < SYNC_WALK_BYTES
 }
 
 fn discard_owned(removed: RemovedValue, lazy: bool, timed: bool, fx: &mut Effects) {

@@ -414,9 +414,15 @@ fn huge_pages_are_rebuilt_after_small_purges() {
 fn flush_frees_only_a_large_database_in_the_background() {
     let server = Server::with_config("");
     let mut client = server.client();
-    for (bytes, freed_in_background) in [(1000, 0), (1_000_000, 1)] {
-        client.call(&["SET", "k", &"x".repeat(bytes)]);
+    for (script, freed_in_background) in [
+        ("redis.call('SET', 'k', ('x'):rep(1000))", 0),
+        ("redis.call('SET', 'k', ('x'):rep(1000000))", 1),
+        ("for i = 1, 65 do redis.call('SET', i, ('x'):rep(1000)) end", 65),
+        ("for i = 1, 2000 do redis.call('SADD', 'set', 'member' .. i) end", 1),
+    ] {
+        client.call(&["CONFIG", "RESETSTAT"]);
+        client.call(&["EVAL", script, "0"]);
         client.call(&["FLUSHALL", "SYNC"]);
-        assert_eq!(number(&mut client, "lazyfreed_objects"), freed_in_background);
+        assert_eq!(number(&mut client, "lazyfreed_objects"), freed_in_background, "{script}");
     }
 }
