@@ -184,10 +184,13 @@ class Loss:
         """Returns true if the server had just restarted after a crash, and all its writes until this one have given way
         to those from before the crash."""
         endings = self._history.exits_of(self._server, 0, self._time) if self._server else []
-        if self._promise.is_cluster or not endings or not self._compares_with_replicas(endings[-1]):
+        crash, shard = next((it for it in reversed(endings) if it.kind is not Kind.STOP), None), self._shard
+        if self._promise.is_cluster or not crash or not self._compares_with_replicas(crash):
             return False
-        crash, shard = endings[-1], self._shard
-        since_start = (mark for mark in shard.marks if mark.server is self._server and crash.time < mark.sent <= self._time)
+        since_start = [mark for mark in shard.marks if mark.server is self._server and crash.time < mark.sent <= self._time]
+        # A stop soon after a crash counts as clean only if a client has written since.
+        if any(mark.acknowledged < endings[-1].time for mark in since_start):
+            return False
         is_early = self._time < self._return_after(crash) + REPL_TIMEOUT_SECONDS
         return len(shard.nodes) > 1 and is_early and not any(map(shard.survives, since_start))
 
