@@ -110,6 +110,9 @@ class SlotMove:
             self._import = None
             return None
         self._record_step(source, target)
+        if target_owns and not source_owns and own_entries[0].migrating:
+            # The source may have restarted from a snapshot of the time when it owned the slot.
+            self._cluster.close_reopened_slots(source)
         if not self.is_atomic or not slot_migration.is_supported(source):
             if not target_owns:
                 self._move_keys(source, target, source_owns=source_owns)

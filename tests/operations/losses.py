@@ -188,8 +188,11 @@ class Loss:
         if self._promise.is_cluster or not crash or not self._compares_with_replicas(crash):
             return False
         since_start = [mark for mark in shard.marks if mark.server is self._server and crash.time < mark.sent <= self._time]
-        # A stop soon after a crash counts as clean only if a client has written since.
-        if any(mark.acknowledged < endings[-1].time for mark in since_start):
+        # A stop soon after a crash counts as clean if a client has written since, or if the server has its data back.
+        newest = [mark for mark in shard.marks if mark.acknowledged < crash.time][-1:]
+        observed = (it for it in shard.observations[crash.node] if crash.time < it.time < endings[-1].time)
+        has_data_back = any(it.has(mark) for it in observed for mark in newest)
+        if has_data_back or any(mark.acknowledged < endings[-1].time for mark in since_start):
             return False
         is_early = self._time < self._return_after(crash) + REPL_TIMEOUT_SECONDS
         return len(shard.nodes) > 1 and is_early and not any(map(shard.survives, since_start))
