@@ -413,7 +413,8 @@ class Loss:
             end = fault.end + REPAIR_SECONDS * (fault.kind in DISK_ERROR_KINDS)
             row = DISK_ROWS[fault.kind] if node is self._server else Row.REPLICA_CANNOT_WRITE
             obstacles.append((fault.start, end, row))
-        for earlier in self._history.exits_of(node, held_since, ending.time) if loses_cache else ():
+        written = held_since - REPLY_SECONDS * (node is self._server)
+        for earlier in self._history.exits_of(node, written, ending.time) if loses_cache else ():
             if earlier.kind is Kind.KILL:
                 obstacles.append((earlier.time, self._return_after(earlier), Row.POWER_EVERYSEC))
         healthy_since, reason = held_since, Row.POWER_EVERYSEC if loses_cache else Row.REPLICA_CANNOT_WRITE
