@@ -5,19 +5,20 @@
 . packaging/manual.sh
 
 OLDEST_GLIBC=2.17
-# Rust needs a standard library for arm64 of exactly the compiler's version.
-RUST_VERSION=1.94
 TOOLCHAIN=${TOOLCHAIN:-$PWD/target/portable/toolchain}
 
-# use_toolchain ARCHITECTURE: installs the toolchain if it is missing, and makes Cargo build with it for x86_64 or
+# use_toolchain ARCHITECTURE: installs the C toolchain if it is missing, and makes Cargo build with it for x86_64 or
 # aarch64. Exports TOOL_PREFIX, the common start of the paths of the C tools, and GLIBC_ROOT.
 use_toolchain() {
     local target=${1}_unknown_linux_gnu
     export TOOL_PREFIX=$TOOLCHAIN/bin/$1-conda-linux-gnu
     export GLIBC_ROOT=$TOOLCHAIN/$1-conda-linux-gnu/sysroot
+    if [ ! -d "$(rustc --print target-libdir --target "$1-unknown-linux-gnu")" ]; then
+        echo "Rust's standard library for $1 is missing: rustup target add $1-unknown-linux-gnu" >&2
+        return 1
+    fi
     [ -x "$TOOL_PREFIX-gcc" ] || install_toolchain
 
-    export PATH=$TOOLCHAIN/bin:$PATH
     export CARGO_BUILD_TARGET=$1-unknown-linux-gnu
     # In a shared directory, a build for one architecture would make Cargo rebuild everything for the other.
     export CARGO_TARGET_DIR=$PWD/target/portable/$1
@@ -34,8 +35,7 @@ install_toolchain() {
         return 1
     fi
     micromamba create --quiet --yes --prefix "$TOOLCHAIN" --override-channels --channel conda-forge \
-        {rust,rust-std-aarch64-unknown-linux-gnu}="$RUST_VERSION" gcc_impl_linux-{64,aarch64}=14 \
-        sysroot_linux-{64,aarch64}="$OLDEST_GLIBC" >&2
+        gcc_impl_linux-{64,aarch64}=14 sysroot_linux-{64,aarch64}="$OLDEST_GLIBC" >&2
 }
 
 # old_glibc_runner ARCHITECTURE: sets the array `runner` to a command that runs a program on the toolchain's glibc.
