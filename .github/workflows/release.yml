@@ -11,7 +11,7 @@ jobs:
   build:
     uses: ./.github/workflows/debian.yml
     with:
-      command: .ci/install-packages release && .ci/release-assets "$GITHUB_REF_NAME"
+      command: .ci/install-packages release && rustup target add aarch64-unknown-linux-gnu && .ci/release-assets "$GITHUB_REF_NAME"
       artifact: assets
       artifact-path: target/assets
 

@@ -168,9 +168,10 @@ const INITIAL_DATABASES: usize = 16;
 /// never stalls for more than about 1 ms: freeing a block that is not in the CPU cache takes up to 0.8 us.
 const LAZY_EFFORT: usize = 64;
 const SYNC_FREE_EFFORT: usize = 1024;
-const SYNC_FREE_BYTES: usize = 64 * 1024 * 1024;
 /// The size in bytes from which a string buffer is freed on the background thread when lazy freeing is enabled.
 const LAZY_BYTES: usize = 256 * 1024;
+/// The same without lazy freeing.
+const SYNC_FREE_BYTES: usize = 64 * 1024 * 1024;
 /// A database with more keys than this is always freed on the background thread.
 const SYNC_FREE_KEYS: usize = 4096;
 /// The limits for a database whose values must be freed one by one. They are low, because FLUSHALL frees many databases.
