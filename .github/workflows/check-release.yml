@@ -34,6 +34,6 @@ jobs:
     uses: ./.github/workflows/debian.yml
     with:
       # Each job draws a fresh seed. If a check is skipped, the exit status is 77, and the job fails.
-      command: .ci/install-packages release && scripts/check-release --seed $((SRANDOM % 1000000000)) ${{ matrix.group }}
+      command: .ci/install-packages release && rustup target add aarch64-unknown-linux-gnu && scripts/check-release --seed $((SRANDOM % 1000000000)) ${{ matrix.group }}
       artifact: logs-${{ matrix.group }}
       artifact-path: target/check-release
