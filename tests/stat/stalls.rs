@@ -24,9 +24,9 @@ int fdatasync(int fd) { delay(); return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasy
 pid_t fork(void) { delay(); return ((pid_t (*)(void))dlsym(RTLD_NEXT, "fork"))(); }
 "#;
 
-/// Runs for ARGV[1] milliseconds.
+/// Runs for at least ARGV[1] milliseconds. The fixed loop makes it slow by itself, however little CPU time it gets.
 const SPIN: &str = "local function ms() local t = redis.call('time') return t[1] * 1000 + t[2] / 1000 end \
-    local began = ms() while ms() - began < tonumber(ARGV[1]) do end";
+    local began = ms() for _ = 1, 3e7 do end while ms() - began < tonumber(ARGV[1]) do end";
 
 fn server_with_slow_calls(program: &std::path::Path, args: &str) -> Option<Server> {
     let dir = TempDir::new();
@@ -305,14 +305,15 @@ fn redis_is_explained_as_far_as_it_reports() {
 fn page_lists_stalls_with_their_causes() {
     let Some(mut browser) = Browser::start() else { return };
     let server = Server::start();
-    // On a busy machine, the cause may be a wait for the CPU.
-    wait_until("a stall by the script", || {
-        server.client().call(&["EVAL", SPIN, "1", "<b>jobs</b>", "300"]);
-        server.client().call(&["INFO", "stalls"]).text().contains("cause=script")
-    });
     let stat = start(&format!("127.0.0.1:{} 0.2 --server=127.0.0.1:0", server.port), &[]);
     browser.open(&format!("http://127.0.0.1:{}/", port(&stat)));
-    browser.wait_for("#stalls", "script EVAL");
-    browser.wait_for("#stalls", "on key <b>jobs</b> from 127.0.0.1:");
+    // The page lists only the latest and the longest stalls. On a busy machine, waits for the CPU can displace the script.
+    wait_until("a stall by the script on the page", || {
+        server.client().call(&["EVAL", SPIN, "1", "<b>jobs</b>", "300"]);
+        poll_until(Duration::from_secs(1), || {
+            let stalls = browser.text("#stalls");
+            stalls.contains("script EVAL") && stalls.contains("on key <b>jobs</b> from 127.0.0.1:")
+        })
+    });
     assert_eq!(browser.errors, Vec::<String>::new());
 }
