@@ -254,7 +254,7 @@ unsafe extern "C-unwind" fn setresp(state: *mut ffi::lua_State) -> c_int {
         if ffi::lua_gettop(state) != 1 {
             return raise_argument_error(state, "ERR redis.setresp() requires one argument.");
         }
-        let proto = match ffi::lua_tonumber(state, 1) {
+        let proto = match ffi::lua_tonumber(state, 1).trunc() {
             2.0 => Proto::Resp2,
             3.0 => Proto::Resp3,
             _ => return raise_argument_error(state, "ERR RESP version must be 2 or 3."),

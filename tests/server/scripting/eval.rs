@@ -77,6 +77,7 @@ fn lua_helper_functions_validate_arguments() {
             "redis.sha1hex(12) == redis.sha1hex('12'), redis.sha1hex({})",
             "true da39a3ee5e6b4b0d3255bfef95601890afd80709",
         ),
+        ("(pcall(redis.setresp, 2.5))", "true"),
         ("pcall(redis.setresp, 4)", "false ERR RESP version must be 2 or 3."),
         ("pcall(redis.log, 4, 'a')", "false ERR Invalid debug level."),
         ("(pcall(redis.acl_check_cmd, {})), redis.acl_check_cmd('get', 1)", "false true"),
