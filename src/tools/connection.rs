@@ -227,7 +227,7 @@ impl Server {
         Some(Ok(()))
     }
 
-    /// Applies a URI of the form `redis://[user[:password]@][host[:port]][/database]`. Omitted parts keep their values,
+    /// Applies a URI of the form `redis://[[user:]password@][host[:port]][/database]`. Omitted parts keep their values,
     /// and a query string is ignored.
     fn apply_uri(&mut self, apply_uri: &[u8]) -> Result<(), String> {
         let begins =
