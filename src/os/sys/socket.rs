@@ -82,6 +82,10 @@ mod tests {
 
     #[test]
     fn send_and_recv_transfer_bytes_and_report_close() {
+        // The child process of another test would inherit the socket, and keep it open after its `close` here.
+        if crate::sys::fork::tests::passed_in_own_process() {
+            return;
+        }
         let (mut ours, mut theirs) = UnixStream::pair().expect("a pair of sockets");
         ours.set_nonblocking(true).expect("no waiting");
         let (fd, mut buf) = (ours.as_raw_fd(), [0; 8]);

@@ -387,8 +387,14 @@ fn cluster_nodes_output_and_nodes_conf_formats_of_all_releases(nodes: &mut Nodes
         dir.write(NODES_FILE, &text);
         nodes[0].start();
         assert_eq!((nodes[0].id(), nodes[0].slots_of(&own)), (own.clone(), slots.clone()), "{release}");
+        // Otherwise the restarts would add up to one absence, which exceeds the node timeout on a busy machine.
+        wait_for_cluster_ok(nodes);
+        let is_answering = |node: &Machine| {
+            let line = node.cluster_nodes_fields(&own);
+            line[4] == "0" && line[7] == "connected"
+        };
+        wait_until("the other nodes to get an answer", || nodes[1..].iter().all(is_answering));
     }
-    wait_for_cluster_ok(nodes);
 }
 
 fn one_unassigned_slot_takes_cluster_down(nodes: &mut Nodes) {
