@@ -299,6 +299,9 @@ mod tests {
 
     #[test]
     fn second_lock_attempt_fails_and_reports_holder() {
+        if passed_in_own_process() {
+            return;
+        }
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path();
         let first = info(6379, "/etc/redis/my redis.conf");
@@ -327,6 +330,9 @@ mod tests {
 
     #[test]
     fn shared_locks_coexist_and_block_exclusive_locks() {
+        if passed_in_own_process() {
+            return;
+        }
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path();
         let data = dir.join("dump.rdb");
