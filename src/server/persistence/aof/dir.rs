@@ -60,12 +60,19 @@ impl Aof {
 
     /// Creates `directory` if it is missing, and makes it the directory of the AOF files.
     pub(super) fn use_directory(&mut self, config: &Config, directory: PathBuf) -> Result<(), String> {
-        let made = match data_files::create_dir(&directory) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && directory.is_dir() => Ok(()),
-            other => other.inspect(|()| self.synced_dir = None),
-        };
-        let dir = &config.appenddirname;
-        made.map_err(|error| format!("Can't open or create append-only dir {dir}: {}", reason(&error)))?;
+        // Even if the directory exists, `mkdir` locks its parent, and so waits for other threads that create files there.
+        if !directory.is_dir() {
+            if let Err(error) = data_files::create_dir(&directory)
+                && !directory.is_dir()
+            {
+                return Err(format!(
+                    "Can't open or create append-only dir {}: {}",
+                    config.appenddirname,
+                    reason(&error)
+                ));
+            }
+            self.synced_dir = None;
+        }
         self.record_directory(config, directory);
         Ok(())
     }
