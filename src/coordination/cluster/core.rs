@@ -115,6 +115,8 @@ pub enum Action {
     SaveConfig {
         sync: bool,
     },
+    /// Write nodes.conf, because a node has become failing or reachable. Nothing depends on this write, so it may wait.
+    SaveFailureFlags,
     /// Hand all earlier messages to the network now, without waiting for a write of nodes.conf.
     FlushMessages,
     /// Write nodes.conf and the voter state file, and fsync them in the background. Call `Cluster::on_synced` once this
@@ -181,6 +183,7 @@ pub struct Cluster {
     actions: VecDeque<Action>,
     /// There are changes that have not been written to nodes.conf.
     unsaved: bool,
+    has_unsaved_flags: bool,
 }
 
 impl Cluster {
@@ -217,17 +220,21 @@ impl Cluster {
             promotion: Sequence::default(),
             actions: VecDeque::new(),
             unsaved: true,
+            has_unsaved_flags: false,
         }
     }
 
     /// Returns the next queued action for the server. The caller must execute it before calling this again.
     pub fn take_action(&mut self) -> Option<Action> {
         if self.actions.is_empty() && self.storage.begin_sync(self.current_epoch, self.stall_detector.last_tick) {
-            self.unsaved = false;
+            (self.unsaved, self.has_unsaved_flags) = (false, false);
             return Some(Action::BeginSync);
         }
         if self.actions.is_empty() && std::mem::take(&mut self.unsaved) {
             return Some(Action::SaveConfig { sync: false });
+        }
+        if self.actions.is_empty() && std::mem::take(&mut self.has_unsaved_flags) {
+            return Some(Action::SaveFailureFlags);
         }
         self.actions.pop_front()
     }
@@ -247,6 +254,11 @@ impl Cluster {
     /// Schedules a write of nodes.conf, to be done after all queued actions.
     pub(super) fn save_later(&mut self) {
         self.unsaved = true;
+    }
+
+    /// Like `save_later`, if only the flag PFAIL or FAIL has changed.
+    pub(super) fn save_failure_flags(&mut self) {
+        self.has_unsaved_flags = true;
     }
 
     /// Queues a write and fsync that block the event loop. Only for the start, the shutdown and admin commands.

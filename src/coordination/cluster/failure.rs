@@ -150,7 +150,7 @@ impl Cluster {
         node.acked_ping_sent = node.ping_sent.take().or(node.acked_ping_sent);
         if node.flags.has(Flags::PFAIL) {
             node.flags.set(Flags::PFAIL, false);
-            self.save_later();
+            self.save_failure_flags();
         }
         self.clear_failure_if_needed(facts, peer);
         self.drop_outdated_report(peer);
@@ -261,7 +261,7 @@ impl Cluster {
         let timed_out: Vec<Peer> = self.nodes.iter().filter(is_new).map(|(peer, _)| peer).collect();
         for peer in &timed_out {
             self.nodes[*peer].flags.set(Flags::PFAIL, true);
-            self.save_later();
+            self.save_failure_flags();
             self.mark_failed_if_quorum(facts, *peer);
         }
         // Broadcast the new PFAIL flags now, because the other voting nodes need a quorum of reports to set FAIL.
@@ -316,7 +316,7 @@ impl Cluster {
         node.flags.set(Flags::PFAIL, false);
         node.flags.set(Flags::FAIL, true);
         node.failed_at = Some(facts.now);
-        self.save_later();
+        self.save_failure_flags();
         self.update_state(facts);
     }
 
@@ -355,7 +355,7 @@ impl Cluster {
         }
         self.log(Level::Notice, format!("Clear FAIL state for node {}: it is reachable again.", node.display_name()));
         self.nodes[peer].flags.set(Flags::FAIL, false);
-        self.save_later();
+        self.save_failure_flags();
     }
 
     /// Recomputes the cluster state (`ok` or `fail`), and writes a log line if it has changed.

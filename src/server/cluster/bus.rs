@@ -348,6 +348,7 @@ impl Server {
                     FileState::Current => self.send_message(&to, &message),
                 },
                 Action::SaveConfig { sync: false } => node.file_state.mark_outdated(),
+                Action::SaveFailureFlags => node.save_failure_flags(),
                 Action::SaveConfig { sync: true } | Action::BeginSync => {
                     let saved = match action {
                         Action::BeginSync => self.begin_cluster_sync(),

@@ -78,6 +78,7 @@ pub struct ClusterNode {
     next_tick_us: u64,
     save_state: save::SaveState,
     file_state: save::FileState,
+    failure_flags: save::FailureFlags,
     /// Clients whose admin commands were executed in this event loop iteration, and whose replies depend on the pending
     /// write of nodes.conf.
     admin_clients: Vec<ClientRef>,
@@ -227,6 +228,7 @@ impl Server {
             next_tick_us: 0,
             save_state: Default::default(),
             file_state: Default::default(),
+            failure_flags: Default::default(),
             admin_clients: Vec::new(),
             slot_clients: Vec::new(),
             dropping: None,

@@ -10,6 +10,7 @@
 //! Counterpart in C Redis: `clusterBeforeSleep`, `clusterSaveConfigOrDie`.
 
 use std::io;
+use std::time::Instant;
 
 use redstart_base::errors::reason;
 use redstart_coordination::cluster::{Message, To};
@@ -96,7 +97,28 @@ impl FileState {
     }
 }
 
+/// Limits the writes that only store which nodes are failing. On a very slow disk, each write blocks the event loop. The
+/// other nodes then flag this one, and their own writes get them flagged in turn, so the cluster would never settle.
+#[derive(Default)]
+pub(super) struct FailureFlags {
+    is_unwritten: bool,
+    /// The earliest time for such a write.
+    postponed_until: Option<Instant>,
+}
+
+/// After a write, a change of the failure flags waits this many times as long as that write took.
+const FLAGS_DELAY_FACTOR: u32 = 10;
+
 impl ClusterNode {
+    /// Stores the failure flags in this iteration, or at a later tick if the last write was slow.
+    pub(super) fn save_failure_flags(&mut self) {
+        let flags = &mut self.failure_flags;
+        flags.is_unwritten = flags.postponed_until.is_some_and(|until| Instant::now() < until);
+        if !flags.is_unwritten {
+            self.file_state.mark_outdated();
+        }
+    }
+
     /// Returns true if a required save has failed. The cluster state machine then receives no messages or timer ticks.
     #[inline]
     pub(super) fn waits_for_disk(&self) -> bool {
@@ -151,7 +173,11 @@ impl Server {
     fn write_cluster_config(&mut self, mode: SaveMode) -> Result<(), String> {
         let facts = self.cluster_facts();
         let Some(node) = &mut self.cluster else { return Ok(()) };
-        let written = node.file.write(&node.core, &facts).map_err(|error| self.on_cluster_save_failed(&error, mode));
+        let began = Instant::now();
+        let written = node.file.write(&node.core, &facts);
+        let postponed_until = Some(Instant::now() + began.elapsed() * FLAGS_DELAY_FACTOR);
+        node.failure_flags = FailureFlags { is_unwritten: false, postponed_until };
+        let written = written.map_err(|error| self.on_cluster_save_failed(&error, mode));
         if self.cluster.as_ref().is_some_and(|node| !node.waits_for_disk()) {
             self.mark_cluster_config_current();
         }
@@ -181,6 +207,9 @@ impl Server {
 
     /// Repeats a save that has failed, and begins to sync the latest write. Called at each cluster tick.
     pub(super) fn tick_cluster_save(&mut self) {
+        if let Some(node) = self.cluster.as_mut().filter(|node| node.failure_flags.is_unwritten) {
+            node.save_failure_flags();
+        }
         let Some(node) = self.cluster.as_ref().filter(|node| !node.file.is_syncing()) else { return };
         debug_assert!(!matches!(node.save_state, SaveState::Retrying(_)), "a retry has no running sync");
         if node.waits_for_disk() {

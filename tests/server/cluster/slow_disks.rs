@@ -505,3 +505,31 @@ fn setslot_node_is_answered_in_a_pipeline_a_transaction_and_beside_a_stalled_rep
     cluster[3].signal(Signal::SIGCONT);
     wait_until("the replica knows the slots", || cluster[3].owner_of(21).as_ref() == Some(&id));
 }
+
+/// While the file `slow` exists, replacing nodes.conf takes two seconds.
+const SLOW_REPLACEMENT: &str = r#"#include <fcntl.h>
+#include <stdio.h>
+#include <string.h>
+#include <unistd.h>
+int rename(const char *from, const char *to) {
+    if (strstr(from, "nodes.conf.tmp") && access("slow", F_OK) == 0) sleep(2);
+    return renameat(AT_FDCWD, from, AT_FDCWD, to);
+}
+"#;
+
+#[test]
+#[ignore = "slow"]
+fn failure_flags_are_stored_later_after_a_slow_write() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_preload(&tools, SLOW_REPLACEMENT) else { return };
+    let mut cluster = Cluster::form(vec![program, binary()], 2);
+    cluster[0].dir().write("slow", "");
+    cluster[0].call_ok(&["CLUSTER", "SAVECONFIG"]);
+    cluster[1].kill();
+    cluster[0].call_ok(&["CONFIG", "SET", "cluster-node-timeout", "500"]);
+    let is_stored = || cluster[0].dir().read("nodes.conf").contains(",fail");
+    wait_until("the flag", || cluster[0].call(&["CLUSTER", "NODES"]).text().contains(",fail"));
+    assert!(!is_stored());
+    repair(&cluster[0], "slow");
+    wait_until("the write of the flag", is_stored);
+}

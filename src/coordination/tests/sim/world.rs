@@ -402,6 +402,8 @@ impl World {
                 Action::SaveConfig { sync: true } => self.sync_and_wait(number),
                 Action::BeginSync => self.begin_sync(number),
                 Action::SaveConfig { sync: false } => self.nodes[number].is_unwritten = true,
+                // As on a slow disk, the flags are stored only with the next other change.
+                Action::SaveFailureFlags => {}
                 Action::ReplicateFrom(address) => {
                     let source = self.find(address);
                     let node = &mut self.nodes[number];
