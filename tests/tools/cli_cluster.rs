@@ -668,11 +668,13 @@ fn info_call_and_set_timeout_fail_if_a_master_is_unreachable() {
     nodes.run_ok(&["call", &first, "get", "b"]);
     let strict = cli(&nodes.0[0].dir, &["-e", "--cluster", "call", &first, "get", "b"], "");
     assert_eq!(strict.code, Some(1));
+    let dead = nodes.0[2].call(&["cluster", "myid"]);
     nodes.0[2].kill();
     for args in [&["info", &first][..], &["call", &first, "ping"], &["set-timeout", &first, "9000"]] {
         nodes.assert_fails(args, "unreachable");
     }
     nodes.run_ok(&["call", &first, "ping", "--cluster-only-replicas"]);
+    nodes.run_ok(&["call", &first, "cluster", "forget", &dead]);
 }
 
 #[test]

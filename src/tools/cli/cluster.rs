@@ -216,8 +216,10 @@ fn call(mut cluster: Cluster<'_>, command: &[Vec<u8>]) -> Result<i32, CliError> 
             }
         }
     }
+    // The usual way to remove a dead node sends CLUSTER FORGET to all others.
+    let is_forgotten = |id: &str| words.join(&b' ').eq_ignore_ascii_case(format!("cluster forget {id}").as_bytes());
     // A master that has lost its slots in a failover returns as a replica.
-    for line in cluster.absent_members().filter(|line| is_selected(!line.slots.is_empty())) {
+    for line in cluster.absent_members().filter(|line| is_selected(!line.slots.is_empty()) && !is_forgotten(&line.id)) {
         output::line(format!("{}: Failed! The node is unreachable.", line.addr));
         has_failed = true;
     }
