@@ -28,9 +28,9 @@ struct ReplicaData {
 }
 
 impl ReplicaData {
-    fn of_candidate(request: &Message) -> ReplicaData {
-        // Redis and Valkey send only an offset.
-        let bare = LeaseHeader { is_empty: request.offset == 0, ..LeaseHeader::default() };
+    fn of_candidate(request: &Message, master: &Node) -> ReplicaData {
+        // Redis and Valkey send only an offset. A full sync leaves that at 0 until the master's stream begins.
+        let bare = LeaseHeader { is_empty: request.offset == 0 && master.offset > 0, ..LeaseHeader::default() };
         let LeaseHeader { is_empty, history, previous_history, has_synced, .. } = request.lease_header.unwrap_or(bare);
         ReplicaData { offset: request.offset, is_empty, history, left_history: previous_history.filter(|_| has_synced) }
     }
@@ -157,7 +157,8 @@ impl Cluster {
         if request.is_forced || node.has_ack_group() && !master.lacks_ack_group() {
             return false;
         }
-        let Some((report, at)) = master.report_against(&ReplicaData::of_candidate(request)) else { return false };
+        let data = ReplicaData::of_candidate(request, master);
+        let Some((report, at)) = master.report_against(&data) else { return false };
         let age_ms = u32::try_from(facts.now.since(at)).unwrap_or(u32::MAX);
         let body = Body::DataReport { master: master.id, age_ms, report };
         if node.supports_extensions() {

@@ -1,4 +1,4 @@
-//! Availability of a two-master cluster after node failures and network partitions, with real processes.
+//! Availability of small clusters after node failures and network partitions, with real processes.
 //!
 //! `SCENARIOS` has one entry for each failure. `src/coordination/tests/sim/cases.rs` simulates the same scenarios and
 //! measures their timing. These tests do not check the data.
@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 
 use crate::fixtures::netns::{cut_link, restore_link, with_netns};
 use crate::fixtures::nodes::{Cluster, NODE_TIMEOUT, Node};
+use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Reply, binary, poll_until, status, wait_until};
 
 const MACHINES: [&str; 4] = ["10.9.0.1", "10.9.0.2", "10.9.0.3", "10.9.0.4"];
@@ -199,4 +200,19 @@ fn two_master_cluster_has_the_expected_availability_after_each_fault() {
             fixture.heal();
         }
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn redis_replica_that_has_synced_at_offset_0_is_promoted() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    let masters = (0..3).map(|_| Node::new(binary()).with("--repl-ping-replica-period 3600"));
+    let mut cluster = Cluster::from_nodes(masters.collect(), 3);
+    cluster[0].call_ok(&["SET", &cluster.tag_of(0), "1"]);
+    let replica = cluster.join(Node::new(redis));
+    cluster[replica].call_ok(&["CLUSTER", "REPLICATE", &cluster[0].id()]);
+    wait_until("the sync", || cluster[replica].client().info("master_link_status") == "up");
+    assert_eq!(cluster[replica].client().info("slave_repl_offset"), "0");
+    cluster[0].kill();
+    wait_until("the failover", || cluster[replica].is_master());
 }
