@@ -67,6 +67,12 @@ impl Loaded {
             Loaded::Snapshot { saved_at, .. } => saved_at.is_none_or(|at| now.since(at) > claim.age_ms),
         }
     }
+
+    /// Returns how many bytes of the replication stream the replica has beyond this data, if that is known.
+    fn lead_of(self, claim: &Claim) -> Option<u64> {
+        let Loaded::Snapshot { position: Some((id, offset)), .. } = self else { return None };
+        claim.offset.checked_sub(offset).filter(|_| id == claim.id)
+    }
 }
 
 /// What a master does with a request to sync.
@@ -147,6 +153,8 @@ pub struct RestartCheck {
     loaded: Option<Loaded>,
     /// The replication ids that this process has had. A replica with one of them has its data from this process.
     own_ids: Vec<RunId>,
+    /// How many bytes this process has added to the replication stream, up to its last write.
+    written: u64,
     log: VecDeque<LogLine>,
 }
 
@@ -182,6 +190,17 @@ impl RestartCheck {
     /// Returns true if the master is behind, and leaves the recovery to sentinels.
     pub fn awaits_failover(&self) -> bool {
         matches!(&self.state, State::Behind(behind) if behind.is_watched)
+    }
+
+    pub fn set_written(&mut self, bytes: u64) {
+        self.written = bytes;
+    }
+
+    /// Returns true if a replica returns late, and the writes since the start outweigh those that only it has. After a
+    /// reset of the master's machine, TCP can take many seconds to notice that the old connection is gone.
+    fn is_outweighed(&self, now: Millis, claim: &Claim) -> bool {
+        matches!(self.state, State::Open { since, .. } if now.since(since) > SILENCE_MS)
+            && self.loaded.and_then(|loaded| loaded.lead_of(claim)).is_some_and(|lead| lead < self.written)
     }
 
     pub fn take_log_line(&mut self) -> Option<LogLine> {
@@ -229,6 +248,13 @@ impl RestartCheck {
         let is_ahead = |claim: &Claim| {
             !self.own_ids.contains(&claim.id) && self.loaded.is_some_and(|loaded| loaded.is_older_than(claim, now))
         };
+        let mut ahead = claim.filter(is_ahead);
+        if ahead.take_if(|claim| self.is_outweighed(now, claim)).is_some() {
+            self.log.push_back(LogLine::warning(format!(
+                "The replica {name} has writes that this master lost in its crash. This master keeps its data, because \
+                 it has accepted more writes since. A replica with persistence keeps its data as its pre-sync copy."
+            )));
+        }
         let is_candidate = claim.is_some_and(|claim| claim.is_watched);
         if let State::Behind(behind) = &mut self.state {
             if is_candidate {
@@ -237,7 +263,7 @@ impl RestartCheck {
                 behind.candidates.remove(name);
             }
         }
-        match (&mut self.state, claim.filter(is_ahead)) {
+        match (&mut self.state, ahead) {
             (State::Open { .. }, Some(claim)) => {
                 let until = if claim.is_watched { "its sentinels replace it" } else { "it has copied the newer data" };
                 self.log.push_back(LogLine::warning(format!(

@@ -96,6 +96,10 @@ fn is_empty(master: &Master, replica: &Server) -> bool {
     if info.is_link_up && own.down_since.is_none() {
         return false;
     }
+    // Such a master has keys that its replicas may have deleted since, so only another replica can show a loss.
+    if own.info.is_behind_replica && !has_only_its_files(info) {
+        return master.replicas.values().any(|other| lacks_data_of(info, &other.server.info));
+    }
     // A sentinel that has started after the master's failure cannot know that the master was empty too.
     let is_unexplained = own.info_at.is_none() && !info.has_data() && has_unknown_offset(info);
     // A load shows only that the master has a file. Its earlier INFO shows which keys it had, and at which offset.

@@ -14,6 +14,7 @@ use super::core::{Facts, Level, Purpose, Sentinel};
 use super::fail_point::FailPoint;
 use super::instance::{InstanceId, Key, Role};
 use super::instance_link::{PendingRequest, Rejection};
+use crate::repl::restart::PING_REFUSAL;
 
 /// How many times per `ask_period` this sentinel sends IS-MASTER-DOWN-BY-ADDR to a peer. The rate applies while the
 /// peer has not yet reported the master as down, or has not voted.
@@ -31,6 +32,7 @@ impl Sentinel {
             () if text.starts_with(b"NOPERM") => Some(Rejection::Permission),
             () => None,
         };
+        link.asks_for_failover = text == PING_REFUSAL.as_bytes();
         let is_valid = [&b"PONG"[..], b"LOADING", b"MASTERDOWN"].iter().any(|start| text.starts_with(start));
         if is_valid {
             (link.available_at, link.ping_since) = (facts.now, None);
@@ -73,6 +75,9 @@ impl Sentinel {
             is_down |= server.role == Role::Replica && facts.now.since(server.role_since) > wait;
             is_down |= self.is_behind_replica(facts, master) && !self.fails_at(FailPoint::RestoresStaleMaster);
             is_down |= master.awaits_election();
+            // This master serves nothing until it is replaced, so waiting would only prolong the outage.
+            let link = self.instance_link_of(instance).and_then(|key| self.instance_links.get(&key));
+            is_down |= link.is_some_and(|link| link.asks_for_failover);
             is_down |= self.has_unannounced_successor(facts, master);
             let is_over = |at: Millis| facts.now.since(at) > master.config.reboot_down_after;
             is_down |= master.rebooted_at.is_some_and(is_over);

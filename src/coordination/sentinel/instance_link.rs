@@ -104,6 +104,8 @@ pub(super) struct InstanceLink {
     pub pubsub_active_at: Millis,
     /// Why the last PING or command connection failed, if the instance rejected it.
     pub rejection: Option<Rejection>,
+    /// True if the last reply to PING came from a master that has restarted with older data than a replica.
+    pub asks_for_failover: bool,
     pub denials: Denials,
     /// True if the instance is a sentinel that does not vote, according to its last reply to a hello.
     pub withholds_votes: bool,
@@ -168,6 +170,7 @@ impl Sentinel {
             answered_at: now,
             pubsub_active_at: now,
             rejection: None,
+            asks_for_failover: false,
             denials: Denials::default(),
             withholds_votes: false,
         };

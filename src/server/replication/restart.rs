@@ -30,6 +30,7 @@ impl Server {
         }
         let now = self.clock.steady();
         self.replication.restart = RestartCheck::open(loaded, now);
+        self.replication.offset_at_start = self.replication.backlog.offset();
         // Such a snapshot shows that the master had replicas. A write would be lost if one of them is ahead.
         if matches!(loaded, Loaded::Snapshot { position: Some(_), .. }) {
             self.pause_clients(PausePurpose::Restart, PauseScope::Writes, now.plus(RECONNECT_MS));
@@ -42,7 +43,7 @@ impl Server {
         let (id, age_ms) = replica.link.followed(self.clock.steady())?;
         Some(Claim {
             id,
-            offset: self.replication.backlog.data_offset(),
+            offset: self.replication.backlog.offset_before_messages(),
             age_ms,
             has_data: self.ks.total_keys() > 0 || !self.functions.libraries().is_empty(),
             is_watched: self.config.is_eligible_replica() && self.pubsub.subscribers(Kind::Channel, HELLO_CHANNEL) > 0,
@@ -59,6 +60,12 @@ impl Server {
             return if self.is_behind_replica() { Verdict::Refuse } else { Verdict::Admit };
         }
         let claim = self.clients[client_index].link.as_ref().and_then(|link| link.options.claim);
+        // Expired keys alone add to the stream too, but their deletions are no loss.
+        if self.exec.total_changes > 0 {
+            let replication = &mut self.replication;
+            let written = replication.backlog.offset_before_messages().saturating_sub(replication.offset_at_start);
+            replication.restart.set_written(written);
+        }
         let verdict = self.replication.restart.on_sync(self.clock.steady(), claim, name);
         if verdict == Verdict::CopyBack {
             self.replication.copy_back = Some(CopyBack::Chosen(self.clients[client_index].reference(client_index)));

@@ -144,6 +144,51 @@ fn master_stays_in_charge_if_an_operator_has_chosen_its_data_or_the_replica_is_l
 
 #[test]
 #[ignore = "slow"]
+fn master_keeps_its_new_writes_if_a_late_replica_has_fewer() {
+    let (mut master, replica) = pair("");
+    replica.signal(Signal::SIGSTOP);
+    master.kill();
+    master.start();
+    master.ok(&format!("SET later {}", "x".repeat(1000)));
+    master.client().wait_server_ms(3_200);
+    replica.signal(Signal::SIGCONT);
+    wait_for_sync(&master, &replica);
+    assert_eq!(replica.run("EXISTS later"), Reply::Int(1));
+    crate::persistence::presync_copy::run_logged_commands(&replica.log());
+    assert!(has_new_key(&master));
+}
+
+#[test]
+fn published_messages_do_not_put_a_replica_ahead() {
+    let (mut master, replica) = pair("");
+    master.ok("SAVE");
+    master.run("PUBLISH news hello");
+    wait_for_sync(&master, &replica);
+    master.kill();
+    master.start();
+    wait_for_sync(&master, &replica);
+    assert!(has_new_key(&replica) && !master.log().contains("older data"), "{}", master.log());
+}
+
+#[test]
+#[ignore = "slow"]
+fn sentinel_promotes_an_emptied_replica_without_waiting_for_its_timeout() {
+    let (mut master, replica) = pair("--repl-timeout 600");
+    master.run("DEL old new");
+    wait_for_sync(&master, &replica);
+    let lines =
+        format!("sentinel monitor main 127.0.0.1 {} 1\nsentinel down-after-milliseconds main 600000\n", master.port);
+    let sentinel = sentinel(&binary(), TempDir::new(), &lines, free_port());
+    wait_until("the sentinel to watch the replica", || {
+        replica.run("PUBSUB NUMSUB __sentinel__:hello").list()[1] == Reply::Int(1)
+    });
+    master.kill();
+    master.start();
+    wait_until("the failover", || master_port(&sentinel) == replica.port);
+}
+
+#[test]
+#[ignore = "slow"]
 fn sentinel_failover_replaces_a_master_that_is_behind_at_once() {
     let (mut master, replica) = pair("");
     let lines =

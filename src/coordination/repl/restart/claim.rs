@@ -15,7 +15,7 @@ const PREFIX: &str = "followed:";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub id: RunId,
-    /// The replication offset, without the commands such as PING at the end of the stream.
+    /// The replication offset, without the commands such as PING and PUBLISH at the end of the stream.
     pub offset: u64,
     /// The time since the replica last received anything from the stream. Unlike a time of day, it needs no common clock.
     pub age_ms: i64,
