@@ -85,7 +85,7 @@ impl Context<'_> {
     }
 
     /// Fails while the index lacks existing keys that a query needs. `last_field` returns the highest position of a
-    /// field that the query searches. Where possible, the command then runs again until the scan or its time has ended.
+    /// field that the query names. Where possible, the command then runs again until the scan or its time has ended.
     pub(super) fn require_indexed(
         &mut self,
         name: &[u8],

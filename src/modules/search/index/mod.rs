@@ -417,7 +417,8 @@ impl Index {
         self.scan.is_some()
     }
 
-    /// Returns true if no scan has yet to add values to the field at position `number`, or to an earlier one.
+    /// Returns true if no scan has yet to add values to the field at position `number`, or to an earlier one. A query
+    /// waits for an incomplete field that it names, and skips any other.
     pub(crate) fn is_complete_up_to(&self, number: usize) -> bool {
         !self.is_scanning() || number < self.scanned_fields
     }

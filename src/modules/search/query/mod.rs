@@ -42,7 +42,7 @@ use self::plan::{Distances, Operator, Plan, Planner};
 use self::score::{Scorer, Scoring};
 use self::terms::Resolver;
 pub(crate) use self::tree::VectorLimit;
-use self::tree::{FieldMask, Kind, Proximity, Query};
+use self::tree::{ALL_FIELDS, FieldMask, Kind, Proximity, Query};
 pub(crate) use self::words::{OperandId, QueryWords, TextField};
 use super::args::shown;
 use super::deadline::Deadline;
@@ -94,13 +94,14 @@ fn parse(text: &[u8], definition: &Definition, options: &QueryOptions<'_>) -> Re
     Ok(Query { root: Kind::And(nodes, Proximity::default()).into(), knn })
 }
 
-/// Returns the highest position in the schema of a field that a query searches, or 0 if it searches none.
+/// Returns the highest position in the schema of a field that a query names, or 0 if it names none. A word without
+/// `@field:` needs no particular field, because it skips those that fail [`Index::is_complete_up_to`].
 pub(crate) fn last_field(definition: &Definition, text: &[u8], options: &QueryOptions<'_>) -> Result<usize, CmdError> {
     let Query { root, knn } = parse(text, definition, options)?;
     let (mut last, mut text_mask, mut nodes) = (knn.map_or(0, |knn| knn.field), FieldMask::MIN, vec![&root]);
     while let Some(node) = nodes.pop() {
         match &node.kind {
-            Kind::All | Kind::Nothing => {}
+            Kind::All | Kind::Nothing | Kind::Text(ALL_FIELDS, _) => {}
             Kind::Text(mask, _) => text_mask |= mask,
             Kind::Tag(number, _) | Kind::Numeric(number, _) | Kind::Geo(number, _) | Kind::Missing(number) => {
                 last = last.max(*number)
@@ -109,7 +110,8 @@ pub(crate) fn last_field(definition: &Definition, text: &[u8], options: &QueryOp
             Kind::And(operands, _) | Kind::Or(operands) => nodes.extend(operands),
             Kind::Not(operand) | Kind::Optional(operand) => nodes.push(operand),
             Kind::Fallback(operand, substrings) => {
-                substrings.iter().for_each(|substring| text_mask |= substring.fields);
+                let masks = substrings.iter().map(|substring| substring.fields);
+                masks.filter(|mask| *mask != ALL_FIELDS).for_each(|mask| text_mask |= mask);
                 nodes.push(operand);
             }
         }

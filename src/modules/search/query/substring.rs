@@ -101,6 +101,7 @@ impl<'a> SubstringPlan<'a> {
         let distinct: BTreeMap<_, _> = substring.unigrams().collect();
         let mut fields = Vec::new();
         let text_fields = index.definition.fields.iter().enumerate().filter(|(_, field)| field.is_text());
+        let text_fields = text_fields.take_while(|(number, _)| index.is_complete_up_to(*number));
         for (_, (number, field)) in text_fields.enumerate().filter(|(bit, _)| substring.fields >> bit & 1 == 1) {
             let FieldContents::Terms(dictionary) = &index.fields()[number].contents else { continue };
             let postings = distinct.iter().map(|(unigram, text)| {

@@ -170,6 +170,8 @@ impl<'a, 'q> Resolver<'a, 'q> {
             words.sort();
             words.dedup();
         }
+        // The incomplete fields are the last ones, so the others keep their bits.
+        fields.retain(|field| self.index.is_complete_up_to(field.number));
         let mut cost = 1;
         for (bit, FieldTerms { field, dictionary, terms, .. }) in fields.iter_mut().enumerate() {
             let mut find = dictionary.ascending_finder();
@@ -194,13 +196,16 @@ impl<'a, 'q> Resolver<'a, 'q> {
 
     /// Like [`Resolver::find_words`], but for the whole index if this server has only a part of it.
     fn expand(&mut self, pattern: &Pattern, fields: &[&FieldTerms<'a>]) -> Result<Vec<Vec<u8>>, CmdError> {
-        let Some(totals) = self.options.totals() else { return Ok(self.find_words(pattern, fields)) };
+        let complete: Vec<_> =
+            fields.iter().copied().filter(|field| self.index.is_complete_up_to(field.number)).collect();
+        let Some(totals) = self.options.totals() else { return Ok(self.find_words(pattern, &complete)) };
+        // This lists the incomplete fields too, because it must be equal on masters whose scans end at different times.
         let identity = (pattern.clone(), fields.iter().map(|field| field.number).collect::<Vec<_>>()).encode();
         if let Some(words) = totals.expansion(&identity) {
             self.deadline.charge(words.len());
             return Ok(words.clone());
         }
-        let words = self.find_words(pattern, fields);
+        let words = self.find_words(pattern, &complete);
         self.hold(identity.len() + words.iter().map(|word| size_of_val(word) + word.len()).sum::<usize>())?;
         self.expansions.push((identity, words.clone()));
         Ok(words)

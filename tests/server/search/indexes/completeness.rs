@@ -17,6 +17,22 @@ fn assert_error(reply: &Reply, part: &str) {
     assert!(matches!(reply, Reply::Error(text) if text.contains(part)), "{reply:?} does not mention {part}");
 }
 
+/// Checks words without `@field:` while the TEXT field `g`, in which one key has the word "fresh", is being indexed.
+#[track_caller]
+fn assert_searches_only_the_old_field(client: &mut Client, keys: i64) {
+    for (query, count) in
+        [("running", keys), ("runn*", keys), ("fresh", 0), ("fres*", 0), ("-fresh", keys), ("\"\"", 0)]
+    {
+        assert_eq!(total(client, query), Reply::Int(count), "{query}");
+    }
+    let sum = call(client, "FT.AGGREGATE i running GROUPBY 0 REDUCE COUNT 0 AS count");
+    assert_eq!(sum.list()[1].list()[1], bulk(&keys.to_string()));
+    let in_script = call(client, "EVAL return·redis.call('FT.SEARCH','i','running','LIMIT','0','0') 0");
+    assert_eq!(in_script.list(), [Reply::Int(keys)]);
+    call(client, "FT.PROFILE i SEARCH QUERY running LIMIT 0 0");
+    assert_eq!(index_info(client, "indexing"), Reply::Int(1));
+}
+
 /// Sends commands in one write, so that no background work runs between them.
 fn send_together(client: &mut Client, commands: &[&str]) {
     let encode = |command: &&str| encode_request(&command.split(' ').collect::<Vec<_>>());
@@ -121,7 +137,7 @@ fn search_during_a_scan_fails_at_its_timeout_or_if_it_cannot_wait() {
 }
 
 #[test]
-fn search_after_alter_waits_only_if_it_searches_a_new_field() {
+fn search_after_alter_waits_only_if_it_names_a_new_field() {
     let (_server, client) = &mut start("");
     call(client, "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT");
     fill(client, 30_000);
@@ -130,10 +146,45 @@ fn search_after_alter_waits_only_if_it_searches_a_new_field() {
     assert_eq!(found(client, "*·@t:running SORTBY n DESC LIMIT 0 2"), "d:29999 d:29998");
     call(client, "FT.ALTER i SCHEMA ADD g TEXT");
     assert_eq!(total(client, "@t:running"), Reply::Int(30_000));
-    for query in [KNN, "FT.SEARCH i -@n:[1·2]", "FT.SEARCH i running"] {
+    // A write indexes the new field at once, but the other keys still lack it.
+    call(client, "HSET d:0 g fresh");
+    assert_searches_only_the_old_field(client, 30_000);
+    for query in [KNN, "FT.SEARCH i -@n:[1·2]", "FT.SEARCH i running·@g:fresh", "FT.SEARCH i fresh INFIELDS 1 g"] {
         assert_error(&try_call(client, &format!("{query} TIMEOUT 10")), "being indexed");
     }
     assert_eq!(index_info(client, "indexing"), Reply::Int(1));
+}
+
+#[test]
+fn search_after_alter_uses_the_old_fields_while_the_scan_is_paused() {
+    let (_server, client) = &mut start("");
+    call(client, "FT.CREATE i PREFIX 1 d: SCHEMA t TEXT");
+    fill(client, 20_000);
+    let limit = format!("CONFIG SET maxmemory {}", client.info("used_memory").parse::<u64>().unwrap() - 500_000);
+    send_together(client, &["FT.ALTER i SCHEMA ADD g TEXT", "HSET d:0 g fresh", &limit]);
+    assert_eq!([client.reply(), client.reply(), client.reply()], [status("OK"), Reply::Int(0), status("OK")]);
+    assert_error(&try_call(client, "FT.SEARCH i @g:fresh"), "paused at 'maxmemory'");
+    assert_searches_only_the_old_field(client, 20_000);
+    call(client, "CONFIG SET maxmemory 0");
+    assert_eq!([found(client, "@g:fresh"), found(client, "fresh")], ["d:0", "d:0"]);
+}
+
+#[test]
+fn search_after_alter_finds_no_word_until_the_first_text_field_is_complete() {
+    let (_server, client) = &mut start("");
+    call(client, "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC");
+    fill(client, 30_000);
+    call(client, &format!("FT.ALTER i SCHEMA ADD t TEXT {SLOW_FIELD}"));
+    assert_eq!([total(client, "running"), total(client, "-running")], [Reply::Int(0), Reply::Int(30_000)]);
+}
+
+#[test]
+fn search_right_after_alter_finds_the_new_field_of_a_small_database() {
+    let (_server, client) = &mut start("");
+    call(client, "FT.CREATE i PREFIX 1 d: SCHEMA n NUMERIC");
+    fill(client, 128);
+    send_together(client, &["FT.ALTER i SCHEMA ADD t TEXT", "FT.SEARCH i running LIMIT 0 0"]);
+    assert_eq!([client.reply(), client.reply()], [status("OK"), Reply::Array(vec![Reply::Int(128)])]);
 }
 
 #[test]

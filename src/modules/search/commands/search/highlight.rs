@@ -118,7 +118,8 @@ impl<'a> Highlighter<'a> {
         // Without RETURN, a result has the fields of a hash, and the field of SORTBY under its name in the schema.
         let sort_by = request.sort_by.map(|name| name.strip_prefix(b"@").unwrap_or(name));
         let mut treatments = BTreeMap::new();
-        for (number, field) in definition.fields.iter().filter(|field| field.is_text()).enumerate() {
+        let text_fields = definition.fields.iter().enumerate().filter(|(_, field)| field.is_text());
+        for (number, (position, field)) in text_fields.enumerate() {
             let is_field = |name: &[u8]| name == field.name || name == field.path;
             let aliases: Vec<&[u8]> = match &request.returned {
                 Some(returned) => returned.iter().filter(|(name, _)| is_field(name)).map(|(_, alias)| *alias).collect(),
@@ -126,7 +127,8 @@ impl<'a> Highlighter<'a> {
                 None => vec![&field.path],
             };
             let is_stemmed = !field.has(FieldOptions::NO_STEM);
-            let searched = (!field.has(FieldOptions::NO_INDEX)).then_some(TextField { number, is_stemmed });
+            let is_searched = !field.has(FieldOptions::NO_INDEX) && index.is_complete_up_to(position);
+            let searched = is_searched.then_some(TextField { number, is_stemmed });
             for alias in aliases {
                 let (tags, summary) = (tags.get(alias, field), summaries.get(alias, field));
                 if tags.is_some() || summary.is_some() {
