@@ -266,6 +266,15 @@ impl Server {
             // An operator who deletes the AOF and then uses NOSAVE wants to discard the data.
             return Ok(());
         }
+        if self.is_aof_deleted_with_dir() {
+            // Whoever deletes all of `dir` wants the data gone, and no later attempt could succeed.
+            log::warn!(
+                "The AOF cannot be written again, because the whole directory {} has been deleted. Its data is lost \
+                 when the server exits.",
+                self.config.data_dir().display()
+            );
+            return Ok(());
+        }
         let aof = &self.persistence.aof;
         let has_base = aof.state() != State::WaitRewrite && !aof.must_move(&self.config);
         if has_base || self.persistence.loading.is_some() {

@@ -105,6 +105,29 @@ fn deleted_aof_is_written_again_at_shutdown() {
 }
 
 #[test]
+fn deleted_dir_does_not_prevent_a_shutdown() {
+    for (by_signal, writes) in [(true, false), (false, false), (true, true)] {
+        let logs = TempDir::new();
+        let (mut server, mut client) = start_with("before", CONFIG);
+        // The link keeps the log readable.
+        fs::hard_link(server.dir.join("stdout"), logs.join("log")).unwrap();
+        fs::remove_dir_all(server.dir.path()).unwrap();
+        if writes {
+            wait_until("writes to be rejected", || client.call(&["SET", "key", "1"]).text().starts_with("MISCONF"));
+            assert!(client.call(&["SET", "key", "1"]).text().contains("No such file or directory"));
+        }
+        if by_signal {
+            assert_eq!(server.stop(), Some(0));
+        } else {
+            client.send(&["SHUTDOWN"]);
+            assert_eq!(server.wait(), Some(0));
+        }
+        assert!(fs::read_to_string(logs.join("log")).unwrap().contains("Its data is lost"));
+        assert!(!server.dir.path().exists());
+    }
+}
+
+#[test]
 fn deleted_aof_stays_deleted_without_a_write_and_with_nosave() {
     let (mut server, mut client) = start_with("before", CONFIG);
     delete(&server, PARTS[0]);

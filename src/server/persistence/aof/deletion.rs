@@ -233,6 +233,12 @@ impl Server {
         self.bio.drain(JobKind::Fsync);
     }
 
+    /// Returns true if the AOF has been deleted together with `dir`, which the server never creates again.
+    pub(crate) fn is_aof_deleted_with_dir(&self) -> bool {
+        // `dir` is the working directory, which still has a path if it has only been renamed.
+        self.persistence.aof.has_lost_files() && is_missing(&self.config.data_dir()) && std::env::current_dir().is_err()
+    }
+
     /// Returns true if a backup has taken the place of the AOF.
     pub(crate) fn is_aof_replaced(&self) -> bool {
         matches!(self.inspect_aof_files(), Files::Replaced(_))

@@ -26,6 +26,7 @@ use redstart_store::metrics::stall::Cause;
 
 use super::super::rdb::Snapshot;
 use super::incr_file::{IncrFile, checksum_path, remove_if_exists};
+use super::rewrite::RewriteError;
 use super::update::{sync_path, write_placeholder_manifest};
 use super::{Aof, side_files};
 use crate::Server;
@@ -59,17 +60,15 @@ impl Aof {
     }
 
     /// Creates `directory` if it is missing, and makes it the directory of the AOF files.
-    pub(super) fn use_directory(&mut self, config: &Config, directory: PathBuf) -> Result<(), String> {
+    pub(super) fn use_directory(&mut self, config: &Config, directory: PathBuf) -> Result<(), RewriteError> {
         // Even if the directory exists, `mkdir` locks its parent, and so waits for other threads that create files there.
         if !directory.is_dir() {
             if let Err(error) = data_files::create_dir(&directory)
                 && !directory.is_dir()
             {
-                return Err(format!(
-                    "Can't open or create append-only dir {}: {}",
-                    config.appenddirname,
-                    reason(&error)
-                ));
+                let message =
+                    format!("Can't open or create append-only dir {}: {}", config.appenddirname, reason(&error));
+                return Err(RewriteError::new(message, &error));
             }
             self.synced_dir = None;
         }
@@ -86,7 +85,7 @@ impl Aof {
 
     /// Creates the configured AOF directory at startup if it is missing, and keeps the AOF there.
     pub(super) fn create_dir(&mut self, config: &Config) -> Result<(), String> {
-        self.use_directory(config, config.aof_dir())?;
+        self.use_directory(config, config.aof_dir()).map_err(|error| error.message)?;
         let mut unsynced = Vec::from_iter(self.take_unsynced_parent());
         // A server that was killed during a rewrite may not have fsynced the manifest's name and the previous INCR file.
         // No write to the last file is durable without them.
