@@ -153,6 +153,10 @@ fn origin_path(snapshot: &Path) -> PathBuf {
     files::with_suffix(snapshot, ".origin")
 }
 
+pub(super) fn has_file(snapshot: &Path) -> bool {
+    origin_path(snapshot).exists()
+}
+
 /// Returns the entry of the snapshot, or `None` if it is not the last one that this server has written or loaded.
 pub(super) fn find(snapshot: &Path) -> Option<Entry> {
     let text = fs::read_to_string(origin_path(snapshot)).ok()?;

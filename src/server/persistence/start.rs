@@ -15,10 +15,10 @@ use redstart_os::sys::{clock, temp_files};
 use redstart_store::config::Config;
 use redstart_store::config::fix::shell_word;
 
-use self::choice::{Choice, Facts, SnapshotFacts};
-use super::DataSource;
+use self::choice::{AofFacts, Choice, Facts, SnapshotFacts};
 use super::aof::{Aof, AofLoadOutcome, LoadedChecksums, kept, two_aofs_error};
 use super::origin::{self, AfterAof, Relation};
+use super::{DataSource, shutdown_record};
 use crate::cluster::slot_records;
 use crate::{Server, startup};
 
@@ -38,7 +38,10 @@ fn remove_leftovers(config: &Config) {
 
 /// Describes the data files. Call this after reading the manifest.
 fn gather_facts(aof: &Aof, config: &Config) -> Facts {
-    let (path, aof_facts) = (config.snapshot_path(), aof.facts(config));
+    let path = config.snapshot_path();
+    // Release 0.7.0 wrote no origin file. Only its shutdown record shows that a snapshot is not a restored one.
+    let is_saved_here = || !origin::has_file(&path) && shutdown_record::has_snapshot_with_aof(config);
+    let aof_facts = aof.facts(config).map(|it| AofFacts { is_unused: it.is_unused && !is_saved_here(), ..it });
     let recorded = origin::find(&path).map(|entry| (entry.relation, entry.describes_copy(&path)));
     let in_manifest = || {
         let files = aof_facts?.fingerprint.filter(|_| aof.manifest_names_snapshot(&path))?;

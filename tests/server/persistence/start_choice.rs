@@ -314,6 +314,26 @@ fn snapshot_that_is_restored_on_a_new_installation_is_loaded() {
 }
 
 #[test]
+fn shared_snapshot_without_an_origin_file_is_not_loaded_by_an_idle_server() {
+    let idle = format!("{YES}appenddirname idle\n");
+    let dir = stop(run(stop(start(TempDir::new(), &idle)), YES, "SET other 1"));
+    // Release 0.7.0 did not write this file.
+    fs::remove_file(dir.join("dump.rdb.origin")).unwrap();
+    let server = start(dir, &idle);
+    assert_eq!(keys(&server), "");
+    let dir = stop(server);
+    assert_eq!(keys_of_copy(&dir.join(KEPT_SNAPSHOT)), "other");
+}
+
+#[test]
+fn snapshot_that_is_restored_on_a_new_installation_without_save_points_is_loaded() {
+    let config = "save \"\"\nappendonly yes\n";
+    let dir = stop(start(TempDir::new(), config));
+    restore_snapshot(&backup("SET restored 1"), &dir);
+    assert_eq!(keys(&start(dir, config)), "restored");
+}
+
+#[test]
 fn aof_that_is_restored_under_a_running_server_is_loaded() {
     for config in [NO, YES] {
         let server = run(TempDir::new(), config, "SET present 1");
