@@ -32,7 +32,7 @@ mod serve;
 mod slowness;
 mod stalls;
 mod table;
-mod verdicts;
+pub(crate) mod verdicts;
 mod web;
 
 use std::ffi::OsString;

@@ -736,6 +736,44 @@ fn cluster_doctor_reports_problems() {
 
 #[test]
 #[ignore = "slow"]
+fn cluster_doctor_fails_only_while_a_failed_save_stops_writes() {
+    let nodes = Nodes::create_cluster(&[Path::new(SERVER); 4], 4, "1");
+    let master = nodes.0.iter().find(|node| node.call(&["role"]).starts_with("master")).unwrap();
+    let doctor = || nodes.run(&["doctor", &master.address()], "");
+    wait_until("the doctor to pass", || doctor().code == Some(0));
+    // The temporary RDB file cannot be renamed onto a directory.
+    let snapshot = master.dir.path().join("dump.rdb");
+    let _ = std::fs::remove_file(&snapshot);
+    std::fs::create_dir(&snapshot).unwrap();
+    master.call(&["bgsave", "schedule"]);
+    wait_until("the save to fail", || master.call(&["info", "persistence"]).contains("rdb_last_bgsave_status:err"));
+    wait_until("the doctor to pass without save points", || doctor().code == Some(0));
+    master.call(&["config", "set", "save", "3600 1"]);
+    let result = doctor();
+    assert!(result.code == Some(1) && result.out.contains("writes are refused (MISCONF)"), "{result:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn cluster_doctor_names_the_disk_of_a_replaced_master_and_advises_no_rebalance() {
+    let nodes = Nodes::create_cluster(&[Path::new(SERVER); 4], 4, "1");
+    let replica = nodes.0.iter().find(|node| node.call(&["role"]).starts_with("slave")).unwrap();
+    let role = replica.call(&["role"]);
+    let master = nodes.0.iter().find(|node| role.lines().any(|line| line == node.port)).unwrap();
+    let doctor = || nodes.run(&["doctor", &master.address()], "");
+    wait_until("the doctor to pass", || doctor().code == Some(0));
+    let temp_path = master.dir.path().join(format!("nodes.conf.tmp-{}", master.process.as_ref().unwrap().id()));
+    wait_until("nodes.conf to be unwritable", || std::fs::create_dir(&temp_path).is_ok());
+    master.call(&["cluster", "saveconfig"]);
+    replica.call(&["cluster", "failover", "takeover"]);
+    wait_until("the promotion", || replica.call(&["role"]).starts_with("master"));
+    wait_until("the disk to be named", || doctor().out.contains("cannot write its cluster-config-file"));
+    let out = doctor().out;
+    assert!(!out.contains("nothing is missing") && !out.contains("unevenly"), "{out}");
+}
+
+#[test]
+#[ignore = "slow"]
 fn cluster_doctor_passes_uneven_slots_and_advises_a_replica_for_two_machines() {
     let nodes = Nodes::start(&[Path::new(SERVER); 5]);
     let hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.2", "127.0.0.1", "127.0.0.3"];

@@ -124,6 +124,11 @@ impl ClusterNode {
     pub(super) fn waits_for_disk(&self) -> bool {
         self.save_state.failure().is_some_and(|failure| failure.mode == SaveMode::Required)
     }
+
+    /// Returns the error of the save that this node waits for.
+    pub(super) fn disk_error(&self) -> Option<&str> {
+        self.save_state.failure().filter(|_| self.waits_for_disk()).map(|failure| failure.error.as_str())
+    }
 }
 
 impl Server {

@@ -103,9 +103,16 @@ impl super::ClusterNode {
             Some(reason) => format!("{failover}; no automatic promotion. {reason} {}", core.promotion_advice(facts)),
             None => failover,
         };
-        let fault = match core.state().is_ok && core.is_group_election_blocked() {
-            true => "this master waits for an election that its group cannot hold (min-replicas-to-ack)".to_owned(),
-            false => core.state().reason.to_string(),
+        // The core's state is not updated while the node waits for the disk.
+        let fault = match self.disk_error() {
+            Some(error) => format!(
+                "this node cannot write its cluster-config-file ({error}) and has stopped using the cluster bus; \
+                 check the disk (df -h)"
+            ),
+            None if core.state().is_ok && core.is_group_election_blocked() => {
+                "this master waits for an election that its group cannot hold (min-replicas-to-ack)".to_owned()
+            }
+            None => core.state().reason.to_string(),
         };
         (fault, failover)
     }

@@ -302,11 +302,17 @@ fn disk(info: &Info, settings: &Settings) -> Vec<Verdict> {
         let what = format!(
             "a full sync {} ago replaced data that the master may lack: {} is kept in {path}",
             format_span(age),
-            format_short(Unit::Bytes, info.number("presync_copy_size").unwrap_or(0.0))
+            format_size(info.number("presync_copy_size").unwrap_or(0.0))
         );
         found.push(Verdict::new(Level::Note, what, "if keys are missing, run the commands in this server's log"));
     }
     found
+}
+
+/// Formats a size for a sentence. The short form, which is meant for columns, has no unit below 1K.
+fn format_size(bytes: f64) -> String {
+    let text = format_short(Unit::Bytes, bytes);
+    if text.ends_with(|last: char| last.is_ascii_digit()) { text + "B" } else { text }
 }
 
 /// Checks memory usage. `limit` is the cgroup memory limit, if it is known.
@@ -554,6 +560,14 @@ mod tests {
             ("requirepass: bind:*", DefaultUser::ProtectedByAcl, &[]),
         ] {
             assert_eq!(levels(&access(&settings(text), Some(user))), expected, "{text} {user:?}");
+        }
+    }
+
+    #[test]
+    fn size_of_a_presync_copy_has_a_unit() {
+        for (size, expected) in [(582, "582B is kept in"), (2048, "2K is kept in")] {
+            let found = disk(&info(&format!("presync_copy_path:copy presync_copy_size:{size}")), &settings(""));
+            assert!(found.iter().any(|verdict| verdict.problem.contains(expected)), "{found:?}");
         }
     }
 

@@ -221,16 +221,12 @@ fn sentinel(info: &Info) -> Vec<Verdict> {
     found
 }
 
-fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
-    let (info, mut found) = (&pair.now.info, Vec::new());
-    if info.is("loading", "1") {
-        let left = info.number("loading_eta_seconds").map(|left| format!(", {} left", format_span(left.max(0.0))));
-        let what = format!("the server is loading its data and refuses commands{} (LOADING)", left.unwrap_or_default());
-        found.push(Verdict::critical(what, "wait"));
-    }
+/// Returns the verdicts about a failed snapshot or AOF write. `ping` is the status or error that PING returned.
+pub fn failed_saves(info: &Info, ping: Option<&str>) -> Vec<Verdict> {
+    let mut found = Vec::new();
     if info.is("rdb_last_bgsave_status", "err") {
         let remedy = "check the server's log and the disk (df -h, permissions of its directory), then run BGSAVE";
-        found.push(match pair.now.probes.ping.as_deref() {
+        found.push(match ping {
             // PING succeeds, so writes are still accepted: there are no save points, or `stop-writes-on-bgsave-error`
             // is off.
             Some("PONG") => Verdict::new(Level::Error, "the last snapshot failed", remedy),
@@ -244,6 +240,17 @@ fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
         let what = "the append only file cannot be written, so writes are refused (MISCONF)";
         found.push(Verdict::critical(what, "check the server's log and the disk (df -h)"));
     }
+    found
+}
+
+fn persistence(pair: &SamplePair<'_>) -> Vec<Verdict> {
+    let (info, mut found) = (&pair.now.info, Vec::new());
+    if info.is("loading", "1") {
+        let left = info.number("loading_eta_seconds").map(|left| format!(", {} left", format_span(left.max(0.0))));
+        let what = format!("the server is loading its data and refuses commands{} (LOADING)", left.unwrap_or_default());
+        found.push(Verdict::critical(what, "wait"));
+    }
+    found.extend(failed_saves(info, pair.now.probes.ping.as_deref()));
     if info.is("aof_files_status", "deleted") {
         let what = "the append only file has been deleted, so a crash would lose data";
         found.push(Verdict::new(Level::Error, what, "run BGREWRITEAOF, unless a rewrite is in progress"));

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use redstart_base::slots::SLOTS;
 use redstart_coordination::repl::group::{DataRank, Outage, Report, Voter, choose, outage_without};
 use redstart_store::metrics::info::{Info, part};
 
@@ -20,6 +21,7 @@ use crate::cli::options::Options;
 use crate::collector::{self, Settings};
 use crate::default_user::{self, DefaultUser};
 use crate::profile::{self, Finding, Profile};
+use crate::stat::verdicts;
 use crate::{bus_secret, recent_flush, replication_user, short_history};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,6 +36,8 @@ struct Facts {
     profile: Profile,
     /// The findings about the permissions of the replication users on this node.
     replication_users: Vec<Finding>,
+    /// The disk errors for which this node rejects writes.
+    disk_problems: Vec<String>,
 }
 
 impl Facts {
@@ -50,7 +54,8 @@ impl Facts {
         };
         let fields = Info::parse(format!("{info}\n{state}").as_bytes());
         let profile = Profile::query(&fields, &settings, |words| node.call(words));
-        Ok(Facts { info, state, fields, settings, profile, replication_users: Vec::new() })
+        let disk_problems = disk_problems(&fields, || node.call_for_string(&["PING"]).unwrap_or_else(|error| error));
+        Ok(Facts { info, state, fields, settings, profile, replication_users: Vec::new(), disk_problems })
     }
 
     /// Returns `cluster-databases`, which is 1 for a server without that directive, or `None` if it is unknown.
@@ -76,6 +81,23 @@ impl Facts {
             None => format!("Redis {}", self.info_field("redis_version").unwrap_or("of unknown version")),
         }
     }
+}
+
+/// Returns the failed saves that stop writes. INFO does not say whether they do, but MISCONF also rejects PING.
+fn disk_problems(info: &Info, ping: impl FnOnce() -> String) -> Vec<String> {
+    if verdicts::failed_saves(info, None).is_empty() {
+        return Vec::new();
+    }
+    let reply = ping();
+    // If PING is denied, only an AOF error on a master is certain to stop writes.
+    let has_aof_error =
+        info.is("role", "master") && info.is("aof_enabled", "1") && info.is("aof_last_write_status", "err");
+    let rejects_writes = reply.starts_with("MISCONF") || reply != "PONG" && has_aof_error;
+    if !rejects_writes {
+        return Vec::new();
+    }
+    let found = verdicts::failed_saves(info, Some(reply.as_str()));
+    found.iter().map(|verdict| format!("On this node, {}: {}", verdict.problem, verdict.remedy)).collect()
 }
 
 /// Runs `--cluster doctor`: prints the problems of each node and of the cluster. Returns exit code 1 if there are any.
@@ -198,7 +220,9 @@ fn with_announced_address(cluster: &Cluster<'_>, mut known: Vec<NodeInfo>) -> Ve
 fn uneven_slots(cluster: &Cluster<'_>) -> Option<String> {
     let sizes = || cluster.nodes.iter().map(|node| node.myself.slots.len()).filter(|slots| *slots > 0);
     let owners: Vec<(usize, f32)> = sizes().map(|slots| (slots, 1.0)).collect();
-    if !cluster.uncovered().is_empty() || reshard::balance(&owners, cluster.options.cluster.threshold).is_none() {
+    // A slot with two claimants would be counted twice.
+    let has_one_owner_each = cluster.uncovered().is_empty() && sizes().sum::<usize>() == SLOTS;
+    if !has_one_owner_each || reshard::balance(&owners, cluster.options.cluster.threshold).is_none() {
         return None;
     }
     let (least, most) = (sizes().min()?, sizes().max()?);
@@ -237,7 +261,7 @@ fn node_problems(
     all: &[Facts],
     notes: &mut Vec<String>,
 ) -> Vec<String> {
-    let mut problems = Vec::new();
+    let mut problems = node_facts.disk_problems.clone();
     if node_facts.info_field("cluster_state") != Some("ok") {
         let reason = node_facts.info_field("cluster_fault").map_or(String::new(), |reason| format!(": {reason}"));
         problems.push(format!("This node reports that the cluster is down{reason}"));
