@@ -203,7 +203,7 @@ pub(crate) struct SnapshotTarget {
     /// False for a path that only CONFIG SET has chosen, as backup scripts do. Such a file is simply replaced.
     pub is_tracked: bool,
     pub relation: Relation,
-    /// True if a start would prefer older data without the entry, which therefore must survive a power failure.
+    /// True if the entry must survive a power failure. Without it, the snapshot would count as a restored backup.
     pub needs_fsync: bool,
     /// The AOF files whose fingerprint is in `relation`. A power failure could change it until they are fsynced.
     pub aof_files: Vec<PathBuf>,

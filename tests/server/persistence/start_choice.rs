@@ -6,7 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::fixtures::disk::server_with_controlled_fsync;
+use crate::fixtures::disk::{server_with_controlled_fsync, server_with_preload};
+use crate::fixtures::nodes::Node;
 use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, free_port, program, status, wait_until};
 use crate::persistence::aof::{kill, start};
 use crate::persistence::aof_history::send;
@@ -494,4 +495,25 @@ fn snapshot_that_is_saved_while_the_aof_fails_is_loaded() {
     drop(server);
     let server = start();
     assert_eq!(Client::connect(server.port).call(&["STRLEN", "large"]), Reply::Int(2_000_000));
+}
+
+/// Leaves the mark `fsynced` when the origin file is fsynced.
+const MARKED_ORIGIN: &str = r#"#include <sys/stat.h>
+int fdatasync(int fd) {
+    struct stat file, origin;
+    if (fstat(fd, &file) == 0 && stat("dump.rdb.origin", &origin) == 0 && file.st_ino == origin.st_ino)
+        mkdir("fsynced", 0700);
+    return 0;
+}
+"#;
+
+/// Otherwise the server would take its own snapshot for a foreign one after a power failure, and keep a copy.
+#[test]
+fn save_beside_an_aof_fsyncs_the_origin_file() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_preload(&tools, MARKED_ORIGIN) else { return };
+    let mut node = Node::new(program).with("--cluster-enabled no");
+    node.start();
+    ["SET a 1", "SAVE"].into_iter().for_each(|command| node.ok(command));
+    assert!(node.dir().join("fsynced").exists());
 }

@@ -197,8 +197,7 @@ impl Aof {
         let is_after_aof = matches!(relation, Relation::AfterAof(_));
         SnapshotTarget {
             relation,
-            // Without its entry, the only data file would count as a restored backup, and overwrite newer replicas.
-            needs_fsync: is_after_aof || !self.is_on() || !self.configured.appendonly,
+            needs_fsync: true,
             aof_files: if is_after_aof { self.incr_files().collect() } else { Vec::new() },
             ..self.unrelated_snapshot_target(config)
         }
