@@ -805,6 +805,10 @@ impl MasterLink {
         &self.address
     }
 
+    pub fn is_connecting(&self) -> bool {
+        matches!(self.state, State::Connecting)
+    }
+
     pub fn is_online(&self) -> bool {
         matches!(self.state, State::Online(_))
     }

@@ -38,6 +38,8 @@ const GRACE_MS: i64 = 15_000;
 /// How long sentinels may take to demote the master after they have promoted a replica.
 const DEMOTION_MS: i64 = 30_000;
 const MAX_FAILED_COPIES: u32 = 3;
+/// A replica knows only the size of its writes. This many bytes of the replication stream count as one change.
+const BYTES_PER_CHANGE: u64 = 100;
 
 /// Returns true for the replies to PING of a master that is behind. Its replicas must still present their claims.
 pub(super) fn is_ping_refusal(line: &[u8]) -> bool {
@@ -153,8 +155,8 @@ pub struct RestartCheck {
     loaded: Option<Loaded>,
     /// The replication ids that this process has had. A replica with one of them has its data from this process.
     own_ids: Vec<RunId>,
-    /// How many bytes this process has added to the replication stream, up to its last write.
-    written: u64,
+    /// How many changes clients have made since the start.
+    changes: u64,
     log: VecDeque<LogLine>,
 }
 
@@ -192,15 +194,17 @@ impl RestartCheck {
         matches!(&self.state, State::Behind(behind) if behind.is_watched)
     }
 
-    pub fn set_written(&mut self, bytes: u64) {
-        self.written = bytes;
+    pub fn set_changes(&mut self, changes: u64) {
+        self.changes = changes;
     }
 
-    /// Returns true if a replica returns late, and the writes since the start outweigh those that only it has. After a
-    /// reset of the master's machine, TCP can take many seconds to notice that the old connection is gone.
+    /// Returns true if a replica returns late, and the writes since the start outweigh those that only it has.
     fn is_outweighed(&self, now: Millis, claim: &Claim) -> bool {
         matches!(self.state, State::Open { since, .. } if now.since(since) > SILENCE_MS)
-            && self.loaded.and_then(|loaded| loaded.lead_of(claim)).is_some_and(|lead| lead < self.written)
+            && self
+                .loaded
+                .and_then(|loaded| loaded.lead_of(claim))
+                .is_some_and(|lead| lead / BYTES_PER_CHANGE < self.changes)
     }
 
     pub fn take_log_line(&mut self) -> Option<LogLine> {

@@ -128,7 +128,7 @@ impl InstanceLink {
     pub fn reset(&mut self, now: Millis) {
         (self.ping_since, self.pinged_at, self.tried_at) = (Some(now), None, None);
         (self.available_at, self.answered_at, self.pubsub_active_at) = (now, now, now);
-        self.rejection = None;
+        (self.rejection, self.asks_for_failover) = (None, false);
     }
 
     /// Returns when the command connection was established, if it is up.

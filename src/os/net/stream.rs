@@ -146,6 +146,11 @@ impl Stream {
         }
     }
 
+    /// Returns how often TCP has repeated the oldest segment that the peer's kernel has not acknowledged.
+    pub fn retransmissions(&self) -> u8 {
+        socket::retransmissions(self.fd())
+    }
+
     /// Returns true if the socket's `SO_RCVLOWAT` is raised, so that data may have arrived without a readable event.
     pub fn is_low_water_raised(&self) -> bool {
         self.low_water_raised

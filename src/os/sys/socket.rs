@@ -1,5 +1,5 @@
 //! Socket system calls that no crate provides in the required form: `recv`, `send`, `listen`, the receive low-water
-//! mark and Multipath TCP sockets.
+//! mark, the count of retransmissions and Multipath TCP sockets.
 //!
 //! `recv` and `send` use raw system calls. In a multi-threaded process, the C library's wrappers are cancellation
 //! points, which cost two atomic operations and about thirty instructions per call. This server never cancels threads.
@@ -52,6 +52,16 @@ pub(crate) fn set_low_water(fd: RawFd, bytes: usize) -> io::Result<()> {
     // SAFETY: the pointer refers to `bytes`, whose size is `len`.
     let outcome = unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_RCVLOWAT, (&raw const bytes).cast(), len) };
     syscall_result(outcome.into()).map(drop)
+}
+
+/// Returns how often TCP has sent the oldest unacknowledged segment again, or 0 if that is unknown.
+pub(crate) fn retransmissions(fd: RawFd) -> u8 {
+    // `struct tcp_info` begins with one byte each for the state, the congestion state and this count.
+    let mut info = [0_u8; 4];
+    let mut len = info.len() as libc::socklen_t;
+    // SAFETY: the kernel writes at most `len` bytes to `info`, and none if the call fails.
+    unsafe { libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, info.as_mut_ptr().cast(), &raw mut len) };
+    info[2]
 }
 
 /// Creates a non-blocking Multipath TCP socket, whose connections can use several network paths if the peer supports

@@ -79,7 +79,7 @@ fn may_run_inside(route: Route) -> bool {
 /// if no transaction or script is running. Events that change data are delivered only then.
 pub fn may_deliver(owner: Owner, between: bool) -> bool {
     match owner {
-        Owner::Master | Owner::Migration(_) | Owner::Modules => between,
+        Owner::Master | Owner::MasterProbe | Owner::Migration(_) | Owner::Modules => between,
         // The cluster bus must be served, or other nodes would mark this one as failing. Messages that would change
         // data are deferred; see `cluster::bus`.
         Owner::Bus(_) => true,

@@ -39,8 +39,6 @@ pub struct Replication {
     pub replicas: Replicas,
     pub failover: Failover,
     pub restart: RestartCheck,
-    /// The replication offset at which `restart` began.
-    offset_at_start: u64,
     copy_back: Option<replica::CopyBack>,
     /// The state of the write lease that sentinels grant to this master. It determines whether the master may accept
     /// writes.
@@ -76,7 +74,6 @@ impl Replication {
             replicas: Replicas::new(now),
             failover: Failover::default(),
             restart: RestartCheck::default(),
-            offset_at_start: 0,
             copy_back: None,
             lease: LeaseState::default(),
             group: group::AckGroup::default(),

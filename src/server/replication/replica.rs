@@ -15,6 +15,7 @@ mod disk;
 mod info;
 mod local_expires;
 mod presync_save;
+mod probe;
 mod receive;
 mod socket_reader;
 mod stream;
@@ -50,6 +51,8 @@ pub struct ReplicaState {
     link_state: LinkState,
     /// The master of the last established connection, and the IP address at which it was reached.
     last_reached: Option<(Address, std::net::IpAddr)>,
+    /// The earliest time for the next probe of a master that does not answer.
+    next_probe_us: u64,
     /// The first bytes of the replication stream, received together with the PSYNC reply or the end of the RDB.
     head: Vec<u8>,
     receiving: Option<IncomingRdb>,
@@ -201,6 +204,7 @@ impl Server {
             link,
             link_state,
             last_reached: None,
+            next_probe_us: 0,
             head: Vec::new(),
             receiving: None,
             has_begun_full_sync: false,
@@ -322,6 +326,7 @@ impl Server {
             self.send_to_master(b"\n");
         }
         self.run_master_link_actions();
+        self.probe_silent_master();
     }
 
     /// Returns the replication fields for an RDB file or a shutdown record saved now.

@@ -18,7 +18,7 @@ use crate::exec::pause::{PausePurpose, PauseScope};
 
 impl Server {
     /// A cluster and an acknowledgement group have their own protocols for a restarted master.
-    fn uses_restart_check(&self) -> bool {
+    pub(super) fn uses_restart_check(&self) -> bool {
         self.cluster.is_none() && !self.replication.group.is_on()
     }
 
@@ -30,7 +30,6 @@ impl Server {
         }
         let now = self.clock.steady();
         self.replication.restart = RestartCheck::open(loaded, now);
-        self.replication.offset_at_start = self.replication.backlog.offset();
         // Such a snapshot shows that the master had replicas. A write would be lost if one of them is ahead.
         if matches!(loaded, Loaded::Snapshot { position: Some(_), .. }) {
             self.pause_clients(PausePurpose::Restart, PauseScope::Writes, now.plus(RECONNECT_MS));
@@ -60,12 +59,7 @@ impl Server {
             return if self.is_behind_replica() { Verdict::Refuse } else { Verdict::Admit };
         }
         let claim = self.clients[client_index].link.as_ref().and_then(|link| link.options.claim);
-        // Expired keys alone add to the stream too, but their deletions are no loss.
-        if self.exec.total_changes > 0 {
-            let replication = &mut self.replication;
-            let written = replication.backlog.offset_before_messages().saturating_sub(replication.offset_at_start);
-            replication.restart.set_written(written);
-        }
+        self.replication.restart.set_changes(self.exec.total_changes);
         let verdict = self.replication.restart.on_sync(self.clock.steady(), claim, name);
         if verdict == Verdict::CopyBack {
             self.replication.copy_back = Some(CopyBack::Chosen(self.clients[client_index].reference(client_index)));

@@ -289,6 +289,7 @@ impl Server {
             let Some((id, owner, event)) = next else { return };
             match owner {
                 Owner::Master => self.on_master_link(id, event),
+                Owner::MasterProbe => self.on_master_probe(id, &event),
                 Owner::Bus(end) => self.on_bus_link(id, end, event),
                 Owner::Migration(name) => slot_migration::export::on_link_event(self, name, event),
                 Owner::Modules => modules::on_link_event(self, id, event),

@@ -32,6 +32,8 @@ use input::{Input, READ_SIZE};
 pub enum Owner {
     /// `replication::replica`: the link to the master, until the replication stream starts.
     Master,
+    /// `replication::replica::probe`: a connection that only tests whether the master listens.
+    MasterProbe,
     /// `cluster::bus`: a cluster bus link.
     Bus(crate::cluster::BusLink),
     /// `cluster::slot_migration::export`: the link to the other node of the job with this name.
@@ -277,6 +279,11 @@ impl Links {
     pub fn established(&self, id: LinkId) -> Option<&Stream> {
         let link = self.get(id).filter(|link| matches!(link.state, State::Connected | State::Up))?;
         (link.offered_tls.is_none() && !link.stream.is_handshaking() && !link.has_wrong_peer).then_some(&link.stream)
+    }
+
+    /// See [`Stream::retransmissions`]. This includes the attempts of a link that is still connecting.
+    pub fn retransmissions(&self, id: LinkId) -> u8 {
+        self.get(id).map_or(0, |link| link.stream.retransmissions())
     }
 
     /// Returns the links whose owner satisfies `filter`.

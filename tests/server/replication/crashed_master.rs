@@ -5,6 +5,7 @@ use std::net::TcpListener;
 
 use nix::sys::signal::Signal;
 
+use crate::fixtures::netns::{cut_link, with_netns};
 use crate::fixtures::nodes::{Node, copy_of};
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Client, Reply, TEST_TIMEOUT, TempDir, binary, encode_request, free_port, status, wait_until};
@@ -149,13 +150,33 @@ fn master_keeps_its_new_writes_if_a_late_replica_has_fewer() {
     replica.signal(Signal::SIGSTOP);
     master.kill();
     master.start();
-    master.ok(&format!("SET later {}", "x".repeat(1000)));
+    master.ok("MSET later 1 and 2 more 3");
     master.client().wait_server_ms(3_200);
     replica.signal(Signal::SIGCONT);
     wait_for_sync(&master, &replica);
     assert_eq!(replica.run("EXISTS later"), Reply::Int(1));
     crate::persistence::presync_copy::run_logged_commands(&replica.log());
     assert!(has_new_key(&master));
+}
+
+#[test]
+#[ignore = "slow"]
+fn replica_reconnects_when_the_master_is_reachable_without_waiting_for_tcp() {
+    with_netns(&["10.9.0.2"], || {
+        let (master, replica) = pair("--repl-timeout 600");
+        replica.ok("CONFIG SET bind-source-addr 10.9.0.2");
+        replica.run("CLIENT KILL TYPE master");
+        wait_until("the new link", || master.client().info("slave0").contains("10.9.0.2"));
+        wait_for_sync(&master, &replica);
+        cut_link("127.0.0.1", "10.9.0.2");
+        master.ok("SET later 1");
+        replica.client().wait_server_ms(4_000);
+        assert_eq!(replica.client().info("master_link_status"), "up");
+        // From now on, new connections work, while the old one never gets an answer.
+        replica.ok("CONFIG SET bind-source-addr 127.0.0.1");
+        wait_until("the write", || replica.run("EXISTS later") == Reply::Int(1));
+        assert_eq!(master.client().info("sync_full"), "1");
+    });
 }
 
 #[test]
@@ -185,6 +206,9 @@ fn sentinel_promotes_an_emptied_replica_without_waiting_for_its_timeout() {
     master.kill();
     master.start();
     wait_until("the failover", || master_port(&sentinel) == replica.port);
+    wait_until("the demotion", || info_has_line(master.port, "role:slave") == Some(true));
+    let log = sentinel.log();
+    assert!(!log.contains(&format!("+sdown master main 127.0.0.1 {}", replica.port)), "{log}");
 }
 
 #[test]

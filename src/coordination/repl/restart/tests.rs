@@ -102,7 +102,7 @@ fn late_replica_wins_only_with_more_writes_than_the_master_has_accepted() {
         (Loaded::Nothing, SILENCE_MS + 1, 1, Refuse),
     ] {
         let mut check = RestartCheck::open(loaded, START);
-        check.set_written(100);
+        check.set_changes(1);
         assert_eq!(sync(&mut check, ms, Some(claim(offset))), expected, "{loaded:?} {ms} {offset}");
     }
 }

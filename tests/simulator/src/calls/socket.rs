@@ -105,6 +105,10 @@ pub fn get_option(world: &mut World, call: &Call) -> Outcome {
     let id = lookup(world, call)?;
     let value = match (call.int(1), call.int(2)) {
         (libc::SOL_SOCKET, libc::SO_ERROR) => world.network.socket(id).error.take().unwrap_or(0),
+        // Only the first four bytes of `struct tcp_info`, of which the third counts the retransmissions.
+        (libc::IPPROTO_TCP, libc::TCP_INFO) if call.read::<u32>(4)? == 4 => {
+            i32::from_le_bytes([0, 0, world.network.socket(id).retries as u8, 0])
+        }
         (libc::SOL_SOCKET, libc::SO_TYPE) => libc::SOCK_STREAM,
         (libc::SOL_SOCKET, libc::SO_RCVBUF | libc::SO_SNDBUF) => WINDOW as i32,
         _ => return Err(Stop::Unknown),

@@ -94,7 +94,7 @@ pub struct Socket {
     /// The segments on their way, each with its earliest time of arrival.
     sent: VecDeque<(Time, Segment)>,
     sent_bytes: usize,
-    retries: u32,
+    pub retries: u32,
     last_received: Time,
     unanswered_probes: u64,
     /// The key of the pending keepalive timer, which replaces all earlier ones.
