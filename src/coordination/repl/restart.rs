@@ -38,8 +38,6 @@ const GRACE_MS: i64 = 15_000;
 /// How long sentinels may take to demote the master after they have promoted a replica.
 const DEMOTION_MS: i64 = 30_000;
 const MAX_FAILED_COPIES: u32 = 3;
-/// A replica knows only the size of its writes. This many bytes of the replication stream count as one change.
-const BYTES_PER_CHANGE: u64 = 100;
 
 /// Returns true for the replies to PING of a master that is behind. Its replicas must still present their claims.
 pub(super) fn is_ping_refusal(line: &[u8]) -> bool {
@@ -68,12 +66,6 @@ impl Loaded {
             // Offsets of different ids cannot be compared. The replica may have been cut off since before the save.
             Loaded::Snapshot { saved_at, .. } => saved_at.is_none_or(|at| now.since(at) > claim.age_ms),
         }
-    }
-
-    /// Returns how many bytes of the replication stream the replica has beyond this data, if that is known.
-    fn lead_of(self, claim: &Claim) -> Option<u64> {
-        let Loaded::Snapshot { position: Some((id, offset)), .. } = self else { return None };
-        claim.offset.checked_sub(offset).filter(|_| id == claim.id)
     }
 }
 
@@ -155,8 +147,6 @@ pub struct RestartCheck {
     loaded: Option<Loaded>,
     /// The replication ids that this process has had. A replica with one of them has its data from this process.
     own_ids: Vec<RunId>,
-    /// How many changes clients have made since the start.
-    changes: u64,
     log: VecDeque<LogLine>,
 }
 
@@ -192,19 +182,6 @@ impl RestartCheck {
     /// Returns true if the master is behind, and leaves the recovery to sentinels.
     pub fn awaits_failover(&self) -> bool {
         matches!(&self.state, State::Behind(behind) if behind.is_watched)
-    }
-
-    pub fn set_changes(&mut self, changes: u64) {
-        self.changes = changes;
-    }
-
-    /// Returns true if a replica returns late, and the writes since the start outweigh those that only it has.
-    fn is_outweighed(&self, now: Millis, claim: &Claim) -> bool {
-        matches!(self.state, State::Open { since, .. } if now.since(since) > SILENCE_MS)
-            && self
-                .loaded
-                .and_then(|loaded| loaded.lead_of(claim))
-                .is_some_and(|lead| lead / BYTES_PER_CHANGE < self.changes)
     }
 
     pub fn take_log_line(&mut self) -> Option<LogLine> {
@@ -252,13 +229,6 @@ impl RestartCheck {
         let is_ahead = |claim: &Claim| {
             !self.own_ids.contains(&claim.id) && self.loaded.is_some_and(|loaded| loaded.is_older_than(claim, now))
         };
-        let mut ahead = claim.filter(is_ahead);
-        if ahead.take_if(|claim| self.is_outweighed(now, claim)).is_some() {
-            self.log.push_back(LogLine::warning(format!(
-                "The replica {name} has writes that this master lost in its crash. This master keeps its data, because \
-                 it has accepted more writes since. A replica with persistence keeps its data as its pre-sync copy."
-            )));
-        }
         let is_candidate = claim.is_some_and(|claim| claim.is_watched);
         if let State::Behind(behind) = &mut self.state {
             if is_candidate {
@@ -267,7 +237,7 @@ impl RestartCheck {
                 behind.candidates.remove(name);
             }
         }
-        match (&mut self.state, ahead) {
+        match (&mut self.state, claim.filter(is_ahead)) {
             (State::Open { .. }, Some(claim)) => {
                 let until = if claim.is_watched { "its sentinels replace it" } else { "it has copied the newer data" };
                 self.log.push_back(LogLine::warning(format!(

@@ -51,8 +51,7 @@ pub struct ReplicaState {
     link_state: LinkState,
     /// The master of the last established connection, and the IP address at which it was reached.
     last_reached: Option<(Address, std::net::IpAddr)>,
-    /// The earliest time for the next probe of a master that does not answer.
-    next_probe_us: u64,
+    probe: probe::Probe,
     /// The first bytes of the replication stream, received together with the PSYNC reply or the end of the RDB.
     head: Vec<u8>,
     receiving: Option<IncomingRdb>,
@@ -204,7 +203,7 @@ impl Server {
             link,
             link_state,
             last_reached: None,
-            next_probe_us: 0,
+            probe: probe::Probe::default(),
             head: Vec::new(),
             receiving: None,
             has_begun_full_sync: false,

@@ -59,7 +59,6 @@ impl Server {
             return if self.is_behind_replica() { Verdict::Refuse } else { Verdict::Admit };
         }
         let claim = self.clients[client_index].link.as_ref().and_then(|link| link.options.claim);
-        self.replication.restart.set_changes(self.exec.total_changes);
         let verdict = self.replication.restart.on_sync(self.clock.steady(), claim, name);
         if verdict == Verdict::CopyBack {
             self.replication.copy_back = Some(CopyBack::Chosen(self.clients[client_index].reference(client_index)));

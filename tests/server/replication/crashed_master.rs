@@ -145,37 +145,25 @@ fn master_stays_in_charge_if_an_operator_has_chosen_its_data_or_the_replica_is_l
 
 #[test]
 #[ignore = "slow"]
-fn master_keeps_its_new_writes_if_a_late_replica_has_fewer() {
-    let (mut master, replica) = pair("");
-    replica.signal(Signal::SIGSTOP);
-    master.kill();
-    master.start();
-    master.ok("MSET later 1 and 2 more 3");
-    master.client().wait_server_ms(3_200);
-    replica.signal(Signal::SIGCONT);
-    wait_for_sync(&master, &replica);
-    assert_eq!(replica.run("EXISTS later"), Reply::Int(1));
-    crate::persistence::presync_copy::run_logged_commands(&replica.log());
-    assert!(has_new_key(&master));
-}
-
-#[test]
-#[ignore = "slow"]
-fn replica_reconnects_when_the_master_is_reachable_without_waiting_for_tcp() {
+fn replica_gives_up_a_silent_connection_only_if_the_master_has_restarted() {
     with_netns(&["10.9.0.2"], || {
-        let (master, replica) = pair("--repl-timeout 600");
+        let (mut master, replica) = pair("--repl-timeout 600");
         replica.ok("CONFIG SET bind-source-addr 10.9.0.2");
         replica.run("CLIENT KILL TYPE master");
         wait_until("the new link", || master.client().info("slave0").contains("10.9.0.2"));
         wait_for_sync(&master, &replica);
-        cut_link("127.0.0.1", "10.9.0.2");
-        master.ok("SET later 1");
-        replica.client().wait_server_ms(4_000);
-        assert_eq!(replica.client().info("master_link_status"), "up");
         // From now on, new connections work, while the old one never gets an answer.
+        cut_link("127.0.0.1", "10.9.0.2");
         replica.ok("CONFIG SET bind-source-addr 127.0.0.1");
-        wait_until("the write", || replica.run("EXISTS later") == Reply::Int(1));
-        assert_eq!(master.client().info("sync_full"), "1");
+        let mut client = master.client();
+        let mut connections = || client.info("total_connections_received").parse::<u64>().unwrap();
+        let before = connections();
+        wait_until("several probes", || connections() >= before + 4);
+        assert_eq!([client.info("connected_slaves"), client.info("sync_partial_ok")], ["1", "1"]);
+
+        master.kill();
+        master.start();
+        wait_until("the copy of the newer data", || has_new_key(&master));
     });
 }
 

@@ -92,22 +92,6 @@ fn late_replica_or_chosen_start_leaves_the_master_in_charge() {
 }
 
 #[test]
-fn late_replica_wins_only_with_more_writes_than_the_master_has_accepted() {
-    let at_500 = snapshot(Some((id(1), 500)), 5_000);
-    for (loaded, ms, offset, expected) in [
-        (at_500, SILENCE_MS + 1, 599, Admit),
-        (at_500, SILENCE_MS + 1, 600, Refuse),
-        (at_500, SILENCE_MS, 501, Refuse),
-        (snapshot(None, 5_000), SILENCE_MS + 1, 1, Refuse),
-        (Loaded::Nothing, SILENCE_MS + 1, 1, Refuse),
-    ] {
-        let mut check = RestartCheck::open(loaded, START);
-        check.set_changes(1);
-        assert_eq!(sync(&mut check, ms, Some(claim(offset))), expected, "{loaded:?} {ms} {offset}");
-    }
-}
-
-#[test]
 fn replica_with_an_earlier_id_of_this_process_is_not_ahead() {
     let mut check = RestartCheck::open(Loaded::Nothing, START);
     check.tick(START, Some(id(1)), LIMIT_MS);

@@ -14,8 +14,9 @@ use std::net::SocketAddr;
 use redstart_base::errors::reason;
 use redstart_coordination::repl::Consumed;
 use redstart_coordination::repl::replica::{Address, CloseReason, ConnectError, LoadError, LoadFailure};
-use redstart_os::net::tls::explain_failure;
+use redstart_os::net::tls::{Connector, explain_failure};
 use redstart_os::sys::clock::Clock;
+use redstart_store::config::Config;
 
 use super::{LinkState, ReplicaState};
 use crate::Server;
@@ -44,6 +45,12 @@ impl Replication {
     }
 }
 
+/// The target has no connect timeout, because `MasterLink` enforces `repl-timeout`.
+pub(super) fn target<'a>(address: &'a Address, config: &Config, connector: Option<&'a Connector>) -> Target<'a> {
+    let (source, tls) = (config.bind_source_addr.parse().ok(), connector.filter(|_| config.tls_replication));
+    Target { host: &address.host, port: address.port, source, limit_us: None, tls }
+}
+
 impl Server {
     pub(super) fn connect_to_master(&mut self, address: &Address) {
         let may_send_requirepass = self.trust_in_master(&address.host, address.port);
@@ -59,10 +66,7 @@ impl Server {
             replica.link_state = LinkState::Unconfirmed;
             return;
         }
-        let source = self.config.bind_source_addr.parse().ok();
-        // No connect timeout is set here, because `MasterLink` enforces `repl-timeout`.
-        let tls = self.tls.connector.as_ref().filter(|_| self.config.tls_replication);
-        let to = Target { host: &address.host, port: address.port, source, limit_us: None, tls };
+        let to = target(address, &self.config, self.tls.connector.as_ref());
         // A sync with the wrong server would replace the dataset, so use the last address only if the name service
         // gives no answer at all.
         let fallback = replica.last_reached.as_ref().filter(|(master, _)| master == address).map(|(_, ip)| Fallback {
