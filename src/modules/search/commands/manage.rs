@@ -205,7 +205,9 @@ fn create<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>
     let definition = schema::parse_definition(name, &args::collect(call.args, 2), is_copy)?;
     check_prefixes(context, &definition)?;
     let skips_scan = definition.options.contains(IndexOptions::SKIP_INITIAL_SCAN);
-    context.search.insert(Index::new(definition));
+    let mut index = Index::new(definition);
+    index.defined_at = Some(call.now);
+    context.search.insert(index);
     if !skips_scan {
         scan(context, name, call);
     }
@@ -250,7 +252,7 @@ fn alter<const IDEMPOTENT: bool>(context: &mut Context<'_>, call: &mut Call<'_>)
     definition.fields.extend(fields);
     definition.validate().map_err(CmdError::text)?;
     let name = definition.name.clone();
-    index.extend(definition);
+    index.extend(definition, call.now);
     // The other masters get only the new definition, and index their existing keys for it.
     let ignores_option = skips_scan && !call.caller.must_obey() && context.env.role.has_other_shards();
     if !skips_scan || ignores_option {

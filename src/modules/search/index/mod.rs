@@ -105,6 +105,8 @@ pub(crate) struct Index {
     pub is_being_dropped: bool,
     /// During a scan, the number of leading fields that an earlier scan has completed.
     scanned_fields: usize,
+    /// When a command has last created or extended the index.
+    pub(super) defined_at: Option<Millis>,
 }
 
 fn hash_of(key: &[u8]) -> u32 {
@@ -198,12 +200,15 @@ impl Index {
             uses: 0,
             is_being_dropped: false,
             scanned_fields: 0,
+            defined_at: None,
         }
     }
 
     /// Replaces the definition with one that has additional fields at the end.
-    pub(super) fn extend(&mut self, definition: Definition) {
-        if !self.is_scanning() {
+    pub(super) fn extend(&mut self, definition: Definition, now: Millis) {
+        // The other masters of a cluster get one command for each field, all at one time, and only the last one scans.
+        let continues_change = self.defined_at.replace(now) == Some(now);
+        if !self.is_scanning() && !continues_change {
             self.scanned_fields = self.fields.len();
         }
         self.fields.extend(definition.fields[self.fields.len()..].iter().map(FieldIndex::new));
