@@ -32,7 +32,7 @@ impl Sentinel {
             () if text.starts_with(b"NOPERM") => Some(Rejection::Permission),
             () => None,
         };
-        link.asks_for_failover = text == PING_REFUSAL.as_bytes();
+        link.behind_since = link.behind_since.or(Some(facts.now)).filter(|_| text == PING_REFUSAL.as_bytes());
         let is_valid = [&b"PONG"[..], b"LOADING", b"MASTERDOWN"].iter().any(|start| text.starts_with(start));
         if is_valid {
             (link.available_at, link.ping_since) = (facts.now, None);
@@ -75,9 +75,7 @@ impl Sentinel {
             is_down |= server.role == Role::Replica && facts.now.since(server.role_since) > wait;
             is_down |= self.is_behind_replica(facts, master) && !self.fails_at(FailPoint::RestoresStaleMaster);
             is_down |= master.awaits_election();
-            // This master serves nothing until it is replaced, so waiting would only prolong the outage.
-            let link = self.instance_link_of(instance).and_then(|key| self.instance_links.get(&key));
-            is_down |= link.is_some_and(|link| link.asks_for_failover);
+            is_down |= self.is_ready_for_replacement(instance.master());
             is_down |= self.has_unannounced_successor(facts, master);
             let is_over = |at: Millis| facts.now.since(at) > master.config.reboot_down_after;
             is_down |= master.rebooted_at.is_some_and(is_over);
@@ -93,6 +91,17 @@ impl Sentinel {
             }
             self.emit(Level::Warning, "-sdown", instance, "");
         }
+    }
+
+    /// Returns true if a master serves nothing until it is replaced, so that waiting would only prolong the outage. A
+    /// silent replica may have the newest data, and gets the usual time to answer.
+    fn is_ready_for_replacement(&self, key: Key) -> bool {
+        let link = |instance| self.instance_link_of(instance).and_then(|link| self.instance_links.get(&link));
+        let Some(since) = link(InstanceId::Master(key)).and_then(|link| link.behind_since) else { return false };
+        self.masters[&key].replicas.iter().all(|(id, replica)| {
+            replica.server.down_since.is_some()
+                || link(InstanceId::Replica(key, *id)).is_some_and(|link| link.available_at > since)
+        })
     }
 
     fn down_since_mut(&mut self, instance: InstanceId) -> Option<&mut Option<Millis>> {

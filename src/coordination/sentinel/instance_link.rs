@@ -104,8 +104,8 @@ pub(super) struct InstanceLink {
     pub pubsub_active_at: Millis,
     /// Why the last PING or command connection failed, if the instance rejected it.
     pub rejection: Option<Rejection>,
-    /// True if the last reply to PING came from a master that has restarted with older data than a replica.
-    pub asks_for_failover: bool,
+    /// Since when the replies to PING have come from a master that has restarted with older data than a replica.
+    pub behind_since: Option<Millis>,
     pub denials: Denials,
     /// True if the instance is a sentinel that does not vote, according to its last reply to a hello.
     pub withholds_votes: bool,
@@ -128,7 +128,7 @@ impl InstanceLink {
     pub fn reset(&mut self, now: Millis) {
         (self.ping_since, self.pinged_at, self.tried_at) = (Some(now), None, None);
         (self.available_at, self.answered_at, self.pubsub_active_at) = (now, now, now);
-        (self.rejection, self.asks_for_failover) = (None, false);
+        (self.rejection, self.behind_since) = (None, None);
     }
 
     /// Returns when the command connection was established, if it is up.
@@ -170,7 +170,7 @@ impl Sentinel {
             answered_at: now,
             pubsub_active_at: now,
             rejection: None,
-            asks_for_failover: false,
+            behind_since: None,
             denials: Denials::default(),
             withholds_votes: false,
         };

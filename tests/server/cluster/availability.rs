@@ -212,6 +212,7 @@ fn redis_replica_that_has_synced_at_offset_0_is_promoted() {
     let replica = cluster.join(Node::new(redis));
     cluster[replica].call_ok(&["CLUSTER", "REPLICATE", &cluster[0].id()]);
     wait_until("the sync", || cluster[replica].client().info("master_link_status") == "up");
+    cluster.wait_until_healthy();
     assert_eq!(cluster[replica].client().info("slave_repl_offset"), "0");
     cluster[0].kill();
     wait_until("the failover", || cluster[replica].is_master());

@@ -152,6 +152,8 @@ fn replica_gives_up_a_silent_connection_only_if_the_master_has_restarted() {
         replica.run("CLIENT KILL TYPE master");
         wait_until("the new link", || master.client().info("slave0").contains("10.9.0.2"));
         wait_for_sync(&master, &replica);
+        master.change_password("changed");
+        replica.ok("CONFIG SET masterauth changed");
         // From now on, new connections work, while the old one never gets an answer.
         cut_link("127.0.0.1", "10.9.0.2");
         replica.ok("CONFIG SET bind-source-addr 127.0.0.1");
@@ -197,6 +199,26 @@ fn sentinel_promotes_an_emptied_replica_without_waiting_for_its_timeout() {
     wait_until("the demotion", || info_has_line(master.port, "role:slave") == Some(true));
     let log = sentinel.log();
     assert!(!log.contains(&format!("+sdown master main 127.0.0.1 {}", replica.port)), "{log}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn sentinel_waits_for_a_silent_replica_before_it_replaces_a_master_that_is_behind() {
+    let (mut master, replica) = pair("--repl-timeout 600");
+    let silent = add_replica(&master, "");
+    let lines =
+        format!("sentinel monitor main 127.0.0.1 {} 1\nsentinel down-after-milliseconds main 600000\n", master.port);
+    let sentinel = sentinel(&binary(), TempDir::new(), &lines, free_port());
+    let is_watched = |node: &Node| node.run("PUBSUB NUMSUB __sentinel__:hello").list()[1] == Reply::Int(1);
+    wait_until("the sentinel to watch the replicas", || is_watched(&replica) && is_watched(&silent));
+    silent.freeze();
+    master.kill();
+    master.start();
+    wait_until_behind(&master);
+    replica.client().wait_server_ms(4_000);
+    assert!(!sentinel.log().contains("+sdown master"), "{}", sentinel.log());
+    silent.signal(Signal::SIGCONT);
+    wait_until("the failover", || master_port(&sentinel) != master.port);
 }
 
 #[test]

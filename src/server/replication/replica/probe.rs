@@ -13,8 +13,8 @@
 use redstart_coordination::repl::command;
 use redstart_store::metrics::info::Info;
 
-use super::LinkState;
 use super::connect::target;
+use super::{LinkState, link_settings};
 use crate::Server;
 use crate::runtime::links::{Event, LinkId, Owner};
 
@@ -66,12 +66,13 @@ impl Server {
 
     pub(crate) fn on_master_probe(&mut self, id: LinkId, event: &Event) {
         let replica = self.replication.replica_state.as_ref();
-        let Some(replica) = replica.filter(|replica| replica.probe.link == Some(id)) else {
+        if replica.is_none_or(|replica| replica.probe.link != Some(id)) {
             return self.links.close(&mut self.net, id);
-        };
+        }
         match event {
             Event::Up => {
-                let settings = &replica.link.settings;
+                // The link's own settings have the password with which it was opened.
+                let settings = link_settings(&self.config);
                 if let Some(password) = &settings.password {
                     let words = [Some(&b"AUTH"[..]), settings.user.as_deref(), Some(password)];
                     self.links.send(id, &command(&Vec::from_iter(words.into_iter().flatten())));
