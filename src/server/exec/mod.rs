@@ -336,7 +336,7 @@ impl Server {
     }
 
     /// Applies the effects in `fx`. `wrap` selects whether the propagated commands are wrapped in MULTI/EXEC.
-    pub(super) fn drain_as(&mut self, wrap: Wrap, fx: &mut Effects) {
+    pub(crate) fn drain_as(&mut self, wrap: Wrap, fx: &mut Effects) {
         let Effects {
             mask: _,
             dirty,

@@ -41,6 +41,7 @@ pub(super) use self::messages::SIGNATURE;
 use self::peers::Network;
 use crate::Server;
 use crate::client::acl::AclState;
+use crate::exec::propagate::Wrap;
 use crate::exec::registry::CommandId;
 use crate::keys::changes::ChangeSubscribers;
 use crate::keys::evict;
@@ -247,7 +248,9 @@ fn run_internally(
         srv.diagnostics.record_step(&srv.config, (entry.spec.name, args), spent, peer);
     }
     srv.stats.flush_counts(&mut fx);
-    srv.drain_server_side(&mut fx);
+    // Replicas must add several fields at one time too. The deletions of other steps can span slots, and stay separate.
+    let adds_fields = fx.ops.iter().any(|op| op.bytes.split(|byte| *byte == b'\n').nth(2) == Some(b"FT._ALTERIFNX\r"));
+    srv.drain_as(if adds_fields { Wrap::IfMultiple } else { Wrap::Never }, &mut fx);
     result
 }
 

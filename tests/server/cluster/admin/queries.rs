@@ -221,6 +221,18 @@ fn query_after_alter_waits_for_a_master_only_if_it_names_a_new_field() {
     assert_error(&cluster[0].run("FT.AGGREGATE i @u:new TIMEOUT 20"), "still indexing");
 }
 
+/// Otherwise the replica would take all new fields but the last one for complete during the scan.
+#[test]
+fn replica_of_another_master_gets_new_fields_in_one_transaction() {
+    let cluster = form_with(2, 2, LONG_TIMEOUT, OPTIONS);
+    let replica = &cluster[3];
+    cluster[0].ok(CREATE);
+    wait_until("the index", || replica.run("FT._LIST").list().len() == 1);
+    replica.ok("CONFIG RESETSTAT");
+    cluster[0].ok("FT.ALTER i SCHEMA ADD u TEXT v TEXT");
+    wait_until("the transaction", || replica.run("INFO commandstats").text().contains("cmdstat_exec:calls=1,"));
+}
+
 #[test]
 fn promoted_replica_keeps_the_versions_of_its_master() {
     let mut cluster = form_with(2, 1, LONG_TIMEOUT, &format!("{OPTIONS} --appendonly yes"));
