@@ -447,4 +447,6 @@ class Loss:
             return False
         others = (node for node in self._shard.nodes if node is not ending.node)
         running = (node for node in others if not self._history.exits_of(node, self._time, end))
-        return any(self._held_since(node) < returned for node in running)
+        # Outside a cluster, the previous release neither marks its snapshots nor tells a master that it has newer data.
+        old = () if self._promise.is_cluster else ending.old_servers
+        return ending.node not in old and any(self._held_since(node) < returned for node in running if node not in old)

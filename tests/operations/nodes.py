@@ -416,6 +416,9 @@ class Fleet:
     def running(self) -> list[Node]:
         return [node for node in self._nodes if node.running]
 
+    def with_old_release(self) -> list[Node]:
+        return [node for node in self._nodes if node.programs != self.programs]
+
     def node_at(self, address: Address) -> Node | None:
         return next((node for node in self._nodes if node.address == address), None)
 
