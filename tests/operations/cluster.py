@@ -149,7 +149,7 @@ class Cluster:
         self.limit = 6 * self.timeout + 8
         self.load = Load(self.new_clients(), self.limit, fleet.log)
         self.ids: dict[Node, str] = {}
-        self._programs = programs
+        self.programs_of_new_nodes = programs
         self._settings = settings
         # When each slot has last moved.
         self._moved: dict[int, float] = {}
@@ -176,7 +176,7 @@ class Cluster:
         return next((shard for shard in self.shards if node in shard.members), None)
 
     def new_node(self) -> Node:
-        node = self.fleet.new_node(self._programs)
+        node = self.fleet.new_node(self.programs_of_new_nodes)
         node.write_config(self._settings.directives())
         return node
 

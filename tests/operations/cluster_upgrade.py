@@ -23,7 +23,8 @@ def upgrade_node(cluster: Cluster, choice: int, *, hand_over: bool) -> None:
         masters = [shard.master for shard in cluster.shards]
         old = [node for node in old if node not in masters] or old
     node = old[choice % len(old)]
-    node.programs = cluster.fleet.programs
+    # A bus that has closed after the upgrade would refuse a new node of the old release.
+    node.programs = cluster.programs_of_new_nodes = cluster.fleet.programs
     restart_gracefully(cluster, node, hand_over=hand_over)
 
 
