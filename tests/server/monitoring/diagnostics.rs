@@ -42,7 +42,8 @@ fn slowlog_records_slow_commands_and_redacts_secrets() {
 
 #[test]
 fn commandlog_records_large_requests_and_replies_separately() {
-    let server = Server::with_config("save \"\"\ncommandlog-request-larger-than 300\n");
+    let server =
+        Server::with_config("save \"\"\ncommandlog-request-larger-than 300\nslowlog-log-slower-than 60000000\n");
     let mut client = server.client();
     client.call(&["CONFIG", "SET", "commandlog-reply-larger-than", "200", "commandlog-large-reply-max-len", "1"]);
     client.call(&["SET", "k", &"x".repeat(300)]);

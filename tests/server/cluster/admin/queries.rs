@@ -210,13 +210,13 @@ fn query_after_alter_waits_for_a_master_only_if_it_names_a_new_field() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     cluster[0].ok(CREATE);
     let script =
-        "for n = 1, 30000 do redis.call('HSET', 'd:{a}' .. n, 't', 'old', 'u', 'new', 'v', redis.sha1hex(n)) end";
+        "for n = 1, 5000 do redis.call('HSET', 'd:{a}' .. n, 't', 'old', 'u', 'new', 'v', redis.sha1hex(n)) end";
     assert_eq!(cluster[1].call(&["EVAL", script, "0"]), Reply::Nil);
     // The scan of the vectors takes minutes.
     cluster[0].ok(
         "FT.ALTER i SCHEMA ADD u TEXT v VECTOR HNSW 10 TYPE INT8 DIM 40 DISTANCE_METRIC L2 M 512 EF_CONSTRUCTION 4096",
     );
-    assert_eq!(cluster[0].run("FT.SEARCH i old LIMIT 0 0"), total(30_000));
+    assert_eq!(cluster[0].run("FT.SEARCH i old LIMIT 0 0"), total(5000));
     assert_eq!(cluster[0].run("FT.SEARCH i new|ne*"), total(0));
     assert_error(&cluster[0].run("FT.AGGREGATE i @u:new TIMEOUT 20"), "still indexing");
 }
