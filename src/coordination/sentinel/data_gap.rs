@@ -96,7 +96,7 @@ fn is_empty(master: &Master, replica: &Server) -> bool {
     if info.is_link_up && own.down_since.is_none() {
         return false;
     }
-    // Such a master has keys that its replicas may have deleted since, so only another replica can show a loss.
+    // The old snapshot of a restarted master may have deleted keys, so only another replica can show a loss.
     if own.info.is_behind_replica && !has_only_its_files(info) {
         return master.replicas.values().any(|other| lacks_data_of(info, &other.server.info));
     }

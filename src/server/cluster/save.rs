@@ -98,7 +98,7 @@ impl FileState {
 }
 
 /// Limits the writes that only store which nodes are failing. On a very slow disk, each write blocks the event loop. The
-/// other nodes then flag this one, and their own writes get them flagged in turn, so the cluster would never settle.
+/// other nodes then flag this node as failing and write their own files, which blocks them too, without end.
 #[derive(Default)]
 pub(super) struct FailureFlags {
     is_unwritten: bool,

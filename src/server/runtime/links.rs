@@ -32,7 +32,7 @@ use input::{Input, READ_SIZE};
 pub enum Owner {
     /// `replication::replica`: the link to the master, until the replication stream starts.
     Master,
-    /// `replication::replica::probe`: a connection that only tests whether the master listens.
+    /// `replication::replica::probe`: a connection that asks a silent master for its replication id.
     MasterProbe,
     /// `cluster::bus`: a cluster bus link.
     Bus(crate::cluster::BusLink),

@@ -267,7 +267,7 @@ impl Server {
             return Ok(());
         }
         if self.is_aof_deleted_with_dir() {
-            // Whoever deletes all of `dir` wants the data gone, and no later attempt could succeed.
+            // Without `dir`, every later attempt would fail too, so the shutdown would stay pending forever.
             log::warn!(
                 "The AOF cannot be written again, because the whole directory {} has been deleted. Its data is lost \
                  when the server exits.",
