@@ -40,7 +40,7 @@ pub fn fill(node: &Node, tag: &str, count: usize) {
 pub fn statistic(node: &Node, command: &str, field: &str) -> u64 {
     let info = node.text("INFO commandstats");
     let Some((_, line)) = info.split_once(&format!("cmdstat_{command}:")) else { return 0 };
-    line.split([',', '=']).skip_while(|word| *word != field).nth(1).unwrap().parse().unwrap()
+    line.split([',', '=', '\r']).skip_while(|word| *word != field).nth(1).unwrap().parse().unwrap()
 }
 
 pub fn names(node: &Node, command: &str) -> Vec<String> {
@@ -107,31 +107,40 @@ fn master_that_was_down_or_joins_later_catches_up() {
     }
 }
 
+/// Runs `check` right after `create`, until the second master has once made `command` wait for its scan.
+fn check_during_scan(cluster: &Cluster, create: &str, command: &str, check: impl Fn()) {
+    wait_until("a query to arrive during the scan", || {
+        cluster[0].ok(create);
+        check();
+        cluster[0].ok("FT.DROPINDEX i");
+        statistic(&cluster[1], command, "failed_calls") > 0
+    });
+}
+
 #[test]
 fn query_waits_for_the_scan_of_every_master_and_expands_patterns_completely() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     fill(&cluster[0], "b", 300);
-    fill(&cluster[1], "a", 30_000);
-    cluster[0].ok(CREATE);
-    // The duration of the scan depends on the machine's load.
-    assert_eq!(cluster[0].run("FT.SEARCH i word* LIMIT 0 0 TIMEOUT 50000"), total(30_300));
-    assert_eq!(cluster[0].run("FT.SEARCH i *ord* LIMIT 0 1 TIMEOUT 50000").list()[0], Reply::Int(30_300));
+    fill(&cluster[1], "a", 2000);
+    check_during_scan(&cluster, CREATE, "ft.search", || {
+        assert_eq!(cluster[0].run("FT.SEARCH i word* LIMIT 0 0 TIMEOUT 50000"), total(2300));
+        assert_eq!(cluster[0].run("FT.SEARCH i *ord* LIMIT 0 1 TIMEOUT 50000").list()[0], Reply::Int(2300));
+    });
 }
 
 #[test]
 fn hybrid_query_and_tag_values_wait_for_the_scan_of_another_master() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
-    fill(&cluster[1], "a", 5000);
+    fill(&cluster[1], "a", 2000);
     for number in 0..10 {
         cluster[1].run(&format!("HSET d:{{a}}{number}x t rare g tag{number} v {number}a"));
     }
     let create = format!("{CREATE} g TAG v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2");
-    cluster[0].ok(&create);
-    assert_eq!(names(&cluster[0], "FT.TAGVALS i g").len(), 10);
-    cluster[0].ok("FT.DROPINDEX i");
-    cluster[0].ok(&create);
-    let reply = cluster[0].run("FT.HYBRID i SEARCH rare VSIM @v $q PARAMS 2 q aa");
-    assert_eq!(reply.list()[1], Reply::Int(10), "{reply:?}");
+    check_during_scan(&cluster, &create, "ft.tagvals", || assert_eq!(names(&cluster[0], "FT.TAGVALS i g").len(), 10));
+    check_during_scan(&cluster, &create, "ft.hybrid", || {
+        let reply = cluster[0].run("FT.HYBRID i SEARCH rare VSIM @v $q PARAMS 2 q aa");
+        assert_eq!(reply.list()[1], Reply::Int(10), "{reply:?}");
+    });
 }
 
 #[test]
@@ -190,7 +199,7 @@ fn pattern_finds_a_document_that_changes_between_the_steps_of_the_query() {
 fn queries_that_wait_for_a_scan_do_not_delay_those_of_other_indexes() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
     cluster[0].ok("FT.CREATE other PREFIX 1 o: SCHEMA t TEXT");
-    let script = "for n = 1, 30000 do redis.call('HSET', 'd:{a}' .. n, 'v', redis.sha1hex(n)) end";
+    let script = "for n = 1, 5000 do redis.call('HSET', 'd:{a}' .. n, 'v', redis.sha1hex(n)) end";
     assert_eq!(cluster[1].call(&["EVAL", script, "0"]), Reply::Nil);
     // The scan of this field takes minutes.
     cluster[0].ok(&format!("{CREATE} v VECTOR HNSW 10 TYPE INT8 DIM 40 DISTANCE_METRIC L2 M 512 EF_CONSTRUCTION 4096"));
