@@ -84,7 +84,7 @@ impl Server {
         clear_included(&mut written, &included);
         let text = text_with(&written, DefaultLine::Omitted);
         let saved_password = included.get("requirepass").filter(|_| written.requirepass != config.requirepass);
-        match self.needed_default_line(&text, &config, saved_password.unwrap_or(&config.requirepass)) {
+        match self.needed_default_line(old, &text, &config, saved_password.unwrap_or(&config.requirepass)) {
             DefaultLine::Omitted => text,
             default_line => text_with(&written, default_line),
         }
@@ -95,8 +95,8 @@ impl Server {
     }
 
     /// Returns the line that `text`, which has none, needs so that a restart restores the default user. `saved_password`
-    /// is the `requirepass` of `text` and its included files.
-    fn needed_default_line(&self, text: &[u8], config: &Config, saved_password: &[u8]) -> DefaultLine {
+    /// is the `requirepass` of `text` and its included files, and `old` is the text that it replaces.
+    fn needed_default_line(&self, old: &[u8], text: &[u8], config: &Config, saved_password: &[u8]) -> DefaultLine {
         let next = match self.identity.config_sources.reload(text, self.config_mode()) {
             Some((next, true)) if next.config.requirepass == saved_password => next.config,
             // The command line may still have a password that CONFIG SET has replaced.
@@ -104,7 +104,13 @@ impl Server {
         };
         let is_defined_elsewhere = next.user.iter().any(|line| line.words[0] == DEFAULT);
         let is_implied = self.acl.users.default_user().is_implied_by(&config.requirepass, self.acl.grammar(config));
-        if is_implied && !is_defined_elsewhere { DefaultLine::Omitted } else { DefaultLine::FollowsRequirepass }
+        // An operator who has put the password in the line may later delete `requirepass` as redundant.
+        let keeps_password = !config.requirepass.is_empty() && rewrite::has_user_password(old, DEFAULT);
+        if is_implied && !is_defined_elsewhere && !keeps_password {
+            DefaultLine::Omitted
+        } else {
+            DefaultLine::FollowsRequirepass
+        }
     }
 
     /// Returns the `user` lines, or none if an ACL file holds the users.

@@ -1,8 +1,9 @@
 //! How `requirepass` combines with a stored definition of the default user.
 //!
 //! `requirepass` is the password of the default user, unless the definition has passwords of its own. CONFIG REWRITE
-//! therefore omits a definition that adds nothing to `requirepass`. Any other definition must repeat the password,
-//! because Redis ignores `requirepass` beside it. That copy is marked, so that an edited `requirepass` replaces it.
+//! therefore omits a definition that adds nothing to `requirepass`, unless the file already has one with a password. A
+//! written definition must repeat the password, because Redis ignores `requirepass` beside it. That copy is marked, so
+//! that an edited `requirepass` replaces it.
 //!
 //! Invariants: loading never leaves the user open if `requirepass` is set, and never removes an unmarked password or
 //! the last one.

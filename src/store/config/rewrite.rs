@@ -106,6 +106,15 @@ pub fn rewrite_sentinel(old: &[u8], config: &Config, users: &[Vec<u8>], sentinel
     render(&file, &appended)
 }
 
+/// Returns true if `text` has a `user` line that gives a password to the user `name`.
+pub fn has_user_password(text: &[u8], name: &[u8]) -> bool {
+    let is_password = |rule: &Vec<u8>| matches!(rule.first(), Some(b'>' | b'#'));
+    parse_file(text).iter().filter(|line| line.is(USER.as_bytes())).any(|line| match &line.words[..] {
+        [_, user, rules @ ..] => user == name && rules.iter().any(is_password),
+        _ => false,
+    })
+}
+
 fn parse_file(text: &[u8]) -> Vec<OldLine> {
     text_file::normalize(text).split_inclusive(|byte| *byte == b'\n').map(OldLine::parse).collect()
 }

@@ -74,7 +74,9 @@ fn requirepass_applies_to_the_default_user_that_other_releases_have_written() {
             let server = start(&format!("requirepass old\nuser default on {password} {rules}\n"), &[]);
             assert_eq!(accepted(&server), ["old"]);
             run(&server, "old", &["CONFIG REWRITE"]);
-            assert!(!server.dir.read("redis.conf").contains("user default"), "{rules}");
+            assert_eq!(server.dir.read("redis.conf").contains("user default"), password != "nopass", "{rules}");
+            edit(&server, "new");
+            assert_eq!(accepted(&restart(server, &[])), ["new"], "{password} {rules}");
         }
     }
 }
@@ -97,6 +99,23 @@ fn removed_requirepass_leaves_the_password_that_the_user_line_shows() {
     let server = restart(server, &[]);
     assert_eq!(accepted(&server), ["old"]);
     run(&server, "old", &["ACL SETUSER default nopass", "CONFIG REWRITE"]);
+    assert_eq!(accepted(&restart(server, &[])), [""]);
+}
+
+#[test]
+fn rewrite_keeps_a_user_line_that_repeats_requirepass() {
+    for (args, save) in [(&[][..], "CONFIG REWRITE"), (&["--sentinel"], "SENTINEL FLUSHCONFIG")] {
+        let mut server = start("requirepass old\nuser default on >old ~* &* +@all\n", args);
+        for (current, edited) in [("old", "new"), ("new", "")] {
+            run(&server, current, &[save, save]);
+            edit(&server, edited);
+            server = restart(server, args);
+            assert_eq!(accepted(&server), ["new"], "{save}");
+        }
+    }
+    let server = start("requirepass old\nuser default on >old ~* &* +@all\n", &[]);
+    run(&server, "old", &["ACL SETUSER default nopass", "CONFIG REWRITE"]);
+    assert!(!server.dir.read("redis.conf").contains("user default"));
     assert_eq!(accepted(&restart(server, &[])), [""]);
 }
 
