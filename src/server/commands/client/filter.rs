@@ -107,6 +107,7 @@ impl<'a> Filter<'a> {
         let needs_addrs =
             |test: &Condition<'_>| matches!(test, Condition::Addr(..) | Condition::Laddr(..) | Condition::Ip(_));
         let needs_addrs = self.conditions.iter().any(|(test, _)| needs_addrs(test));
+        // The most common filters have a loop of their own, which is several times faster than the general test below.
         let mut indexes: Vec<ClientIndex> = match &self.conditions[..] {
             [(Condition::Ids(ids), true), ..] => {
                 let mut indexes: Vec<_> = ids.iter().filter_map(|id| srv.clients.by_id(ClientId(*id))).collect();
@@ -114,7 +115,12 @@ impl<'a> Filter<'a> {
                 indexes.dedup();
                 indexes
             }
-            _ => srv.clients.iter().map(|(client_index, _)| client_index).collect(),
+            [(Condition::Kind(kind), true), ..] => candidates(srv, |client| ClientType::of(client) == *kind),
+            [(Condition::Addr(_, Some(address)), true), ..] => candidates(srv, |client| {
+                let peer = client.cached_addrs.as_ref().and_then(|addrs| addrs.peer.as_ref());
+                peer.is_none_or(|peer| peer.port() == address.port())
+            }),
+            _ => candidates(srv, |_| true),
         };
         // Read each client in one pass only, because thousands of clients do not fit into the CPU cache.
         indexes.retain(|client_index| {
@@ -204,6 +210,11 @@ impl<'a> Condition<'a> {
             Condition::Db(db) => client.db.0 == *db,
         }
     }
+}
+
+/// Returns the client table indexes of the clients that `may_match` accepts, in ascending order.
+fn candidates(srv: &Server, may_match: impl Fn(&Client) -> bool) -> Vec<ClientIndex> {
+    srv.clients.iter().filter(|(_, client)| may_match(client)).map(|(client_index, _)| client_index).collect()
 }
 
 /// Parses an address that is spelled exactly as CLIENT LIST shows it. Another spelling matches no client, as in Redis.
