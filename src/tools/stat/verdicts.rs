@@ -421,6 +421,10 @@ fn cluster_state(cluster: &Cluster) -> Option<Verdict> {
     Some(Verdict::critical(format!("{state}: {why} (CLUSTERDOWN)"), remedy))
 }
 
+/// The remedy for a failed master whose replica cannot win an election.
+pub const NO_QUORUM_REMEDY: &str = "too few voters answer for a failover, so restart the failed nodes or restore the \
+    network. Only if they are lost, run CLUSTER FAILOVER TAKEOVER on a replica, which may lose the latest writes";
+
 /// Returns the remedy for the `failed` masters. TAKEOVER bypasses the election, so it is the last resort.
 fn failover_remedy(cluster: &Cluster, failed: &[&Node]) -> &'static str {
     let has_quorum = match ["cluster_voters_reachable", "cluster_quorum"].map(|field| cluster.info.number(field)) {
@@ -434,8 +438,7 @@ fn failover_remedy(cluster: &Cluster, failed: &[&Node]) -> &'static str {
     if !each_has_replica(|_| true) {
         "restart the failed master, or restore the network to it: no reachable replica can replace it"
     } else if !has_quorum {
-        "too few voters answer for a failover, so restart the failed nodes or restore the network. Only if they are \
-         lost, run CLUSTER FAILOVER TAKEOVER on a replica, which may lose the latest writes"
+        NO_QUORUM_REMEDY
     } else if each_has_replica(|replica| !replica.is("nofailover")) {
         "wait for the automatic failover. If it does not happen, the replica may not have synced (see its log), so \
          restart the failed master. Only if the master is lost, run CLUSTER FAILOVER FORCE on the replica, which \

@@ -552,6 +552,7 @@ fn check_cluster(
     if !uncovered.is_empty() {
         problems.push(format!("No reachable node owns the slots {}", ranges(&uncovered)));
     }
+    problems.extend(blocked_failovers(cluster, facts, known));
     if !cluster.is_consistent() {
         problems.push("The nodes disagree about slot ownership".to_owned());
     }
@@ -573,6 +574,23 @@ fn check_cluster(
         problems.push(format!("Versions differ: {}", versions.join("; ")));
     }
     (failover, problems)
+}
+
+/// Returns a problem for each failed master that has a reachable replica, if no node reaches enough voters to elect it.
+fn blocked_failovers(cluster: &Cluster<'_>, all: &[Facts], known: &[NodeInfo]) -> Vec<String> {
+    let masters = || known.iter().filter(|line| !line.slots.is_empty());
+    // A master that only the doctor or only the first node cannot reach has not failed.
+    let has_failed = |line: &&NodeInfo| (line.has("fail") || line.has("fail?")) && cluster.find(&line.id).is_none();
+    let has_quorum =
+        |facts: &Facts| match ["cluster_voters_reachable", "cluster_quorum"].map(|name| field(&facts.state, name)) {
+            [Some(reachable), Some(needed)] => reachable >= needed,
+            _ => 2 * masters().filter(has_failed).count() < masters().count(),
+        };
+    if all.iter().any(has_quorum) {
+        return Vec::new();
+    }
+    let blocked = masters().filter(has_failed).filter(|line| cluster.replicas(&line.id) > 0);
+    blocked.map(|line| format!("The master {} is down: {}", line.addr, verdicts::NO_QUORUM_REMEDY)).collect()
 }
 
 /// Checks that a replica of each master has answered. The nodes notice a hung replica only after the node timeout, and

@@ -198,6 +198,26 @@ fn failover_takeover_serves_without_a_majority() {
     cluster.assert_key_kept("{b}");
 }
 
+#[test]
+#[ignore = "slow"]
+fn cluster_doctor_advises_takeover_only_without_a_quorum() {
+    let mut cluster = form_with(3, 1, SHORT_TIMEOUT, "--cluster-replica-no-failover yes");
+    let (id, address, entry) = (cluster[0].id(), cluster[0].address(), cluster[2].address());
+    let doctor = || tool("redis-cli", &format!("--cluster doctor {entry}")).1;
+    let problem = format!("The master {address} is down: too few voters answer");
+    cluster[0].kill();
+    cluster.wait("the master is suspected", || cluster[2].suspects(&id));
+    let report = doctor();
+    assert!(!report.contains(&problem), "{report}");
+
+    cluster[1].kill();
+    cluster.wait("the doctor names the remedy", || {
+        doctor().lines().any(|line| line.contains(&problem) && line.contains("CLUSTER FAILOVER TAKEOVER"))
+    });
+    cluster[3].ok("CLUSTER FAILOVER TAKEOVER");
+    cluster.wait("the doctor withdraws the remedy", || !doctor().contains(&problem));
+}
+
 /// Returns whether a failover is possible according to `redis-cli --cluster doctor` and `redis-stat doctor`.
 fn doctors_claims(cluster: &Cluster) -> [bool; 2] {
     let entry = cluster[0].address();
