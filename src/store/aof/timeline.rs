@@ -22,6 +22,8 @@ pub const STOP: &str = "#STOP";
 pub const SYNC_PREFIX: &str = "#SYNC:";
 /// Begins the annotation that says that the node has been out of contact with its shard since this Unix time.
 pub const ABSENT_PREFIX: &str = "#ABSENT:";
+/// Begins the annotation that follows a master's [`GAP`]. Since this Unix time, the node has run its writes as a master.
+pub const MASTER_PREFIX: &str = "#MASTER:";
 
 /// A byte of one file of a generation. A generation is a base file with its INCR files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,14 +1,17 @@
 //! Annotates the AOF where it may lack writes of the shard: after an absence, at a full sync, and when it is stopped.
 //!
 //! A master that hangs or is cut off learns only later that it was replaced. Its AOF has timestamps for that time
-//! already, so an annotation withdraws them (`aof::timeline`).
+//! already, so an annotation withdraws them (`aof::timeline`). Another annotation says since when the node has been a
+//! master, so that a restart keeps that time.
 //!
 //! Counterpart in C Redis: none.
 
 use redstart_base::millis::Millis;
+use redstart_base::num;
 use redstart_coordination::repl::master::PeerState;
 use redstart_os::sys::clock::Clock;
-use redstart_store::aof::timeline::{ABSENT_PREFIX, STOP, SYNC_PREFIX};
+use redstart_store::aof::Annotation;
+use redstart_store::aof::timeline::{ABSENT_PREFIX, GAP, MASTER_PREFIX, STOP, SYNC_PREFIX};
 use redstart_store::config::{Config, MasterAddr};
 
 use super::Aof;
@@ -32,6 +35,8 @@ pub(super) struct Contact {
     pub master: Option<MasterAddr>,
     /// The Unix time since which the AOF has only writes that this node ran as a master.
     pub master_since: Option<i64>,
+    /// True if the last annotation that the AOF loader has read is a gap.
+    has_loaded_gap: bool,
     checked_at: Option<Millis>,
     stall_ended_at: Option<Millis>,
     was_link_up: bool,
@@ -39,6 +44,14 @@ pub(super) struct Contact {
 }
 
 impl Contact {
+    /// Takes `master_since` from the last period of the AOF. A replica and release 0.7.0 begin a period without that time.
+    pub fn on_loaded(&mut self, annotation: Annotation<'_>) {
+        let is_gap = annotation.line == GAP;
+        if std::mem::replace(&mut self.has_loaded_gap, is_gap) && !is_gap {
+            self.master_since = annotation.line.strip_prefix(MASTER_PREFIX.as_bytes()).and_then(num::parse_i64);
+        }
+    }
+
     fn update_as_master(&mut self, replication: &Replication, clock: &Clock, has_lease: bool) {
         let now = clock.steady();
         if self.checked_at.is_some_and(|at| now.since(at) > MAX_SILENCE_MS) {
@@ -83,8 +96,13 @@ impl Contact {
 impl Aof {
     /// Runs from cron. `has_lease` is false for a cluster master that the other nodes are free to replace.
     pub(super) fn check_contact(&mut self, replication: &Replication, config: &Config, clock: &Clock, has_lease: bool) {
-        if std::mem::replace(&mut self.contact.was_replica, replication.is_replica()) {
+        let was_replica = std::mem::replace(&mut self.contact.was_replica, replication.is_replica());
+        if was_replica {
             self.contact.master_since = Some(clock.now().secs());
+        }
+        // The next period records the new role.
+        if was_replica != replication.is_replica() && self.history.is_recording {
+            self.end_period(clock.now().secs());
         }
         if replication.is_replica() {
             self.annotate_absence(replication, config, clock);

@@ -20,7 +20,7 @@ use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::files::{self, Replacement};
 use redstart_store::aof::Annotation;
 use redstart_store::aof::manifest::{Manifest, manifest_name};
-use redstart_store::aof::timeline::GAP;
+use redstart_store::aof::timeline::{GAP, MASTER_PREFIX};
 use redstart_store::config::Config;
 
 use super::dir::file_name;
@@ -230,9 +230,10 @@ impl Aof {
         if self.history.is_recording || !self.is_open() {
             return;
         }
-        // The previous period has no end if the server was killed.
         self.contact.master_since.get_or_insert(now);
-        self.journal.append(|buffer| buffer.extend([GAP, format!("\r\n#TS:{now}\r\n").as_bytes()].concat()));
+        let role = self.master_since().map_or(String::new(), |since| format!("{MASTER_PREFIX}{since}\r\n"));
+        // The previous period has no end if the server was killed.
+        self.journal.append(|buffer| buffer.extend([GAP, format!("\r\n{role}#TS:{now}\r\n").as_bytes()].concat()));
         self.timestamps.annotated = now;
         self.history.is_recording = true;
         self.history.first_since_rewrite.get_or_insert(now);
