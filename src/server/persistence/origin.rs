@@ -191,6 +191,14 @@ pub(super) fn claim_durably(snapshot: &Path, relation: Relation) {
     }
 }
 
+/// Creates an origin file without entries if there is no snapshot, so that a later one is known to be restored.
+pub(super) fn record_absence(snapshot: &Path) {
+    if !snapshot.exists() && !has_file(snapshot) {
+        // Without the file, a start decides by `appendonly` alone.
+        let _ = write(snapshot, &[]);
+    }
+}
+
 /// Makes the next save keep the snapshot, because it may have data that the server has not loaded.
 pub(super) fn disown(snapshot: &Path) {
     let _ = fs::remove_file(origin_path(snapshot));

@@ -85,13 +85,6 @@ fn fingerprint(config: &Config, paths: &[PathBuf]) -> Option<Fingerprint> {
     Some(fingerprint)
 }
 
-/// Returns true if the last shutdown has saved the present snapshot, and has left the same data in an AOF.
-pub(super) fn has_snapshot_with_aof(config: &Config) -> bool {
-    let record = std::fs::read_to_string(record_path(config)).ok().and_then(|text| text.parse::<ShutdownRecord>().ok());
-    let recorded = record.filter(|it| it.aof.is_some()).and_then(|it| it.snapshot);
-    recorded.is_some() && recorded == fingerprint(config, &[config.snapshot_path()])
-}
-
 /// Reads the record and removes its file durably.
 fn take_record(path: &Path) -> io::Result<ShutdownRecord> {
     let text = std::fs::read(path)?;

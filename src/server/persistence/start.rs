@@ -15,10 +15,10 @@ use redstart_os::sys::{clock, temp_files};
 use redstart_store::config::Config;
 use redstart_store::config::fix::shell_word;
 
-use self::choice::{AofFacts, Choice, Facts, SnapshotFacts};
+use self::choice::{Choice, Facts, SnapshotFacts};
+use super::DataSource;
 use super::aof::{Aof, AofLoadOutcome, LoadedChecksums, kept, two_aofs_error};
 use super::origin::{self, AfterAof, Relation};
-use super::{DataSource, shutdown_record};
 use crate::cluster::slot_records;
 use crate::{Server, startup};
 
@@ -38,10 +38,7 @@ fn remove_leftovers(config: &Config) {
 
 /// Describes the data files. Call this after reading the manifest.
 fn gather_facts(aof: &Aof, config: &Config) -> Facts {
-    let path = config.snapshot_path();
-    // Release 0.7.0 wrote no origin file. Only its shutdown record shows that a snapshot is not a restored one.
-    let is_saved_here = || !origin::has_file(&path) && shutdown_record::has_snapshot_with_aof(config);
-    let aof_facts = aof.facts(config).map(|it| AofFacts { is_unused: it.is_unused && !is_saved_here(), ..it });
+    let (path, aof_facts) = (config.snapshot_path(), aof.facts(config));
     let recorded = origin::find(&path).map(|entry| (entry.relation, entry.describes_copy(&path)));
     let in_manifest = || {
         let files = aof_facts?.fingerprint.filter(|_| aof.manifest_names_snapshot(&path))?;
@@ -49,7 +46,8 @@ fn gather_facts(aof: &Aof, config: &Config) -> Facts {
     };
     let snapshot = match (path.metadata().map_or(0, |file| file.len()), in_manifest().or(recorded)) {
         (0, _) => SnapshotFacts::Missing,
-        (_, None) => SnapshotFacts::Foreign,
+        (_, None) if origin::has_file(&path) => SnapshotFacts::Foreign,
+        (_, None) => SnapshotFacts::Unknown,
         (bytes, Some((relation, is_copy))) => SnapshotFacts::Own { relation, bytes, is_copy },
     };
     Facts { appendonly: config.appendonly, aof: aof_facts, snapshot }
@@ -97,6 +95,8 @@ impl Server {
             if self.persistence.source == DataSource::Snapshot {
                 self.persistence.aof.aof_bootstrapped_from_rdb = true;
                 origin::claim(&snapshot, Relation::InAof(self.persistence.aof.stored_end(&self.config)));
+            } else if facts.aof.is_none_or(|aof| aof.is_unused) && !self.config.dbfilename.is_empty() {
+                origin::record_absence(&snapshot);
             }
         }
         if self.persistence.source == DataSource::Snapshot && self.persistence.is_load_incomplete {

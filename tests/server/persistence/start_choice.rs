@@ -327,6 +327,22 @@ fn shared_snapshot_without_an_origin_file_is_not_loaded_by_an_idle_server() {
 }
 
 #[test]
+fn flushed_snapshot_without_an_origin_file_does_not_replace_an_unused_aof() {
+    let server =
+        run(stop(run(TempDir::new(), NO, "SET flushed 1")), "save \"\"\n", "FLUSHALL;CONFIG SET appendonly yes");
+    await_rewrite(&server);
+    let mut dir = stop(server);
+    // Release 0.7.0 did not write this file.
+    fs::remove_file(dir.join("dump.rdb.origin")).unwrap();
+    for _ in 0..2 {
+        let server = start(dir, "save \"\"\nappendonly yes\n");
+        assert_eq!(keys(&server), "");
+        dir = stop(server);
+    }
+    assert_eq!(keys_of_copy(&stop(start(dir, YES)).join(KEPT_SNAPSHOT)), "flushed");
+}
+
+#[test]
 fn snapshot_that_is_restored_on_a_new_installation_without_save_points_is_loaded() {
     let config = "save \"\"\nappendonly yes\n";
     let dir = stop(start(TempDir::new(), config));

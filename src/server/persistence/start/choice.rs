@@ -51,6 +51,8 @@ pub enum SnapshotFacts {
     /// There is no file, or an empty one.
     #[default]
     Missing,
+    /// There is no origin file. The snapshot may be a restored one, or an outdated one of release 0.7.0 or of Redis.
+    Unknown,
     /// The file is not the last snapshot that this server has written or loaded.
     Foreign,
     Own {
@@ -83,7 +85,10 @@ pub fn choose(facts: &Facts) -> Choice {
     let is_snapshot_newer = matches!(facts.snapshot,
         SnapshotFacts::Own { relation: Relation::AfterAof(after), bytes, .. } if outweighs_aof(after, bytes, aof));
     if !facts.appendonly {
-        let is_restored = matches!(facts.snapshot, SnapshotFacts::Foreign | SnapshotFacts::Own { is_copy: true, .. });
+        let is_restored = matches!(
+            facts.snapshot,
+            SnapshotFacts::Unknown | SnapshotFacts::Foreign | SnapshotFacts::Own { is_copy: true, .. }
+        );
         let is_aof_whole = aof.layout == Layout::Manifest && aof.fingerprint.is_some();
         let is_aof_current = aof.is_enabled_by_command && is_aof_whole && !is_snapshot_newer;
         return if is_aof_current && !is_restored { Choice::NewerAof } else { Choice::Snapshot };
@@ -100,7 +105,9 @@ pub fn choose(facts: &Facts) -> Choice {
 /// directory has not, and neither has a server whose keys were deleted before it created the AOF.
 fn is_from_elsewhere(snapshot: &SnapshotFacts) -> bool {
     match *snapshot {
-        SnapshotFacts::Missing | SnapshotFacts::Own { relation: Relation::InAof(None), .. } => false,
+        SnapshotFacts::Missing
+        | SnapshotFacts::Unknown
+        | SnapshotFacts::Own { relation: Relation::InAof(None), .. } => false,
         SnapshotFacts::Foreign => true,
         SnapshotFacts::Own { relation: Relation::AfterAof(after), is_copy: false, .. } => after.missing_bytes > 0,
         SnapshotFacts::Own { is_copy, .. } => is_copy,
@@ -122,7 +129,7 @@ fn outweighs_aof(after: AfterAof, bytes: u64, aof: &AofFacts) -> bool {
 fn may_have_other_data(snapshot: &SnapshotFacts, aof: &AofFacts) -> bool {
     match *snapshot {
         SnapshotFacts::Missing => false,
-        SnapshotFacts::Foreign | SnapshotFacts::Own { is_copy: true, .. } => true,
+        SnapshotFacts::Unknown | SnapshotFacts::Foreign | SnapshotFacts::Own { is_copy: true, .. } => true,
         SnapshotFacts::Own { relation, .. } => match relation {
             Relation::InAof(saved) => saved
                 .zip(aof.end)
@@ -138,7 +145,7 @@ fn may_have_other_data(snapshot: &SnapshotFacts, aof: &AofFacts) -> bool {
 #[cfg(test)]
 mod tests {
     use super::Choice::*;
-    use super::SnapshotFacts::{Foreign, Missing, Own};
+    use super::SnapshotFacts::{Foreign, Missing, Own, Unknown};
     use super::*;
 
     const END: AofEnd = AofEnd { name: 1, seq: 2, bytes: 3 };
@@ -186,6 +193,7 @@ mod tests {
             ("usual restart", Some(AOF), usual, PLAIN, Snapshot),
             ("restored or seeded snapshot", Some(AOF), Foreign, KEEPING, Snapshot),
             ("restore on a new installation", Some(unused), Foreign, RestoredSnapshot, Snapshot),
+            ("upgrade, AOF created after deletions", Some(unused), Unknown, KEEPING, Snapshot),
             ("restart of a new installation", Some(unused), usual, PLAIN, Snapshot),
             ("restored AOF", Some(AOF), own(Relation::Unrelated), KEEPING, Snapshot),
             ("copied directory on a new installation", Some(unused), copied, RestoredSnapshot, Snapshot),
@@ -214,6 +222,7 @@ mod tests {
             ("CONFIG SET, crash", Some(by_command), usual, PLAIN, NewerAof),
             ("CONFIG SET, never saved", Some(by_command), Missing, PLAIN, NewerAof),
             ("CONFIG SET, restored snapshot", Some(by_command), Foreign, KEEPING, Snapshot),
+            ("CONFIG SET, never saved, restored snapshot", Some(by_command), Unknown, KEEPING, Snapshot),
             ("CONFIG SET, last backup restored", Some(by_command), last_backup, KEEPING, Snapshot),
             ("CONFIG SET, failing AOF, save", Some(by_command), later, NewerSnapshot, Snapshot),
             ("CONFIG SET, deleted AOF file", Some(incomplete), usual, PLAIN, Snapshot),
