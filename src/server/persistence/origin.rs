@@ -4,6 +4,9 @@
 //! A save uses it to recognize a snapshot that it must not replace, and a start to decide which file is newer. It is not
 //! a part of the snapshot, because a restored backup must not count as the last snapshot.
 //!
+//! The AOF directory has a second origin file while the AOF is outdated, because a backup may consist of only that
+//! directory and the snapshot.
+//!
 //! Invariants: a new snapshot is listed before it gets its name, beside the one that it replaces. No failure here fails
 //! a save: an unlisted snapshot is kept as a copy, and a start then decides by `appendonly` alone.
 //!
@@ -24,6 +27,7 @@ use std::path::{Path, PathBuf};
 use redstart_base::errors::reason;
 use redstart_os::sys::log::{Level, log_raw};
 use redstart_os::sys::{files, fsync};
+use redstart_store::config::Config;
 use sha1::{Digest, Sha1};
 
 use super::aof::kept;
@@ -153,13 +157,23 @@ fn origin_path(snapshot: &Path) -> PathBuf {
     files::with_suffix(snapshot, ".origin")
 }
 
+/// Returns the path of the origin file in the AOF directory.
+pub(super) fn path_in_aof_dir(config: &Config) -> PathBuf {
+    origin_path(&config.aof_dir().join(&config.dbfilename))
+}
+
 pub(super) fn has_file(snapshot: &Path) -> bool {
     origin_path(snapshot).exists()
 }
 
 /// Returns the entry of the snapshot, or `None` if it is not the last one that this server has written or loaded.
 pub(super) fn find(snapshot: &Path) -> Option<Entry> {
-    let text = fs::read_to_string(origin_path(snapshot)).ok()?;
+    find_in(&origin_path(snapshot), snapshot)
+}
+
+/// Returns the entry of the snapshot in the origin file at `path`.
+pub(super) fn find_in(path: &Path, snapshot: &Path) -> Option<Entry> {
+    let text = fs::read_to_string(path).ok()?;
     let found = Entry::of(snapshot, Relation::Unrelated)?;
     // Two saves within a second can give equal contents. The inode then shows which of them the file is.
     let entries = text.lines().filter_map(Entry::parse).filter(|entry| entry.fingerprint == found.fingerprint);
@@ -167,10 +181,13 @@ pub(super) fn find(snapshot: &Path) -> Option<Entry> {
 }
 
 fn write(snapshot: &Path, entries: &[Entry]) -> io::Result<File> {
-    let path = origin_path(snapshot);
-    let open = || File::options().write(true).create(true).custom_flags(libc::O_NOFOLLOW).open(&path);
+    write_to(&origin_path(snapshot), entries)
+}
+
+fn write_to(path: &Path, entries: &[Entry]) -> io::Result<File> {
+    let open = || File::options().write(true).create(true).custom_flags(libc::O_NOFOLLOW).open(path);
     // A start as another user may have left a file that this server cannot write.
-    let file = open().or_else(|error| fs::remove_file(&path).map_err(|_| error).and_then(|()| open()))?;
+    let file = open().or_else(|error| fs::remove_file(path).map_err(|_| error).and_then(|()| open()))?;
     let lines: String = entries.iter().map(|entry| format!("{entry}\n")).collect();
     file.write_all_at(format!("{lines:FILE_BYTES$}").as_bytes(), 0)?;
     Ok(file)
@@ -215,6 +232,8 @@ pub(crate) struct SnapshotTarget {
     pub needs_fsync: bool,
     /// The AOF files whose fingerprint is in `relation`. A power failure could change it until they are fsynced.
     pub aof_files: Vec<PathBuf>,
+    /// The origin file in the AOF directory, if the snapshot may be newer than the AOF.
+    pub origin_in_aof_dir: Option<PathBuf>,
     /// The server's port, for the advice in the log.
     pub port: u16,
 }
@@ -249,6 +268,9 @@ impl SnapshotTarget {
         files::rename_durable(new, &self.path)?;
         // From now on, the previous snapshot can only return as a restored backup.
         let _ = write(&self.path, &[entry]);
+        if let Some(path) = &self.origin_in_aof_dir {
+            let _ = write_to(path, &[entry]);
+        }
         Ok(())
     }
 }

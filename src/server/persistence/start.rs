@@ -39,7 +39,12 @@ fn remove_leftovers(config: &Config) {
 /// Describes the data files. Call this after reading the manifest.
 fn gather_facts(aof: &Aof, config: &Config) -> Facts {
     let (path, aof_facts) = (config.snapshot_path(), aof.facts(config));
-    let recorded = origin::find(&path).map(|entry| (entry.relation, entry.describes_copy(&path)));
+    let in_aof_dir = || {
+        let files = aof_facts?.fingerprint?;
+        origin::find_in(&origin::path_in_aof_dir(config), &path)
+            .filter(|entry| matches!(entry.relation, Relation::AfterAof(after) if after.aof == files))
+    };
+    let recorded = origin::find(&path).or_else(in_aof_dir).map(|entry| (entry.relation, entry.describes_copy(&path)));
     let in_manifest = || {
         let files = aof_facts?.fingerprint.filter(|_| aof.manifest_names_snapshot(&path))?;
         Some((Relation::AfterAof(AfterAof { aof: files, missing_bytes: 0, writes: 1 }), false))
@@ -92,6 +97,8 @@ impl Server {
         }
         if self.config.appendonly {
             self.open_aof(checksums)?;
+            // The AOF is current again. The file usually does not exist.
+            let _ = std::fs::remove_file(origin::path_in_aof_dir(&self.config));
             if self.persistence.source == DataSource::Snapshot {
                 self.persistence.aof.aof_bootstrapped_from_rdb = true;
                 origin::claim(&snapshot, Relation::InAof(self.persistence.aof.stored_end(&self.config)));

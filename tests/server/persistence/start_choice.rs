@@ -191,6 +191,22 @@ fn writes_of_a_run_without_the_aof_outlast_it() {
 }
 
 #[test]
+fn copy_of_only_the_snapshot_and_a_disabled_aof_loads_the_snapshot() {
+    let original = backup("SET early 1;CONFIG SET appendonly no;SET late 1");
+    let copy_with = |snapshot: &TempDir| {
+        let dir = TempDir::new();
+        restore_snapshot(snapshot, &dir);
+        restore_aof(&original.join("appendonlydir"), &dir);
+        dir
+    };
+    let server = start(copy_with(&original), YES);
+    assert_eq!(keys(&server), "early late");
+    assert_eq!(keys_of_copy(&server.dir().join(KEPT_AOF)), "early");
+    assert_eq!(keys(&start(stop(run(copy_with(&original), NO, "SET last 1")), YES)), "early last late");
+    assert_eq!(keys(&start(copy_with(&backup("SET other 1")), YES)), "early");
+}
+
+#[test]
 fn deletions_of_a_run_without_the_aof_outlast_it_after_a_clean_stop() {
     let server = run(TempDir::new(), YES, &format!("SETRANGE large 1000 x;SET small {}", "x".repeat(1000)));
     send(server.client(), "CONFIG SET rdbcompression no;BGREWRITEAOF");

@@ -199,6 +199,7 @@ impl Aof {
             relation,
             needs_fsync: true,
             aof_files: if is_after_aof { self.incr_files().collect() } else { Vec::new() },
+            origin_in_aof_dir: is_after_aof.then(|| origin::path_in_aof_dir(config)),
             ..self.unrelated_snapshot_target(config)
         }
     }
@@ -207,7 +208,15 @@ impl Aof {
     pub(crate) fn unrelated_snapshot_target(&self, config: &Config) -> SnapshotTarget {
         let (path, port) = (config.snapshot_path(), config.main_port());
         let is_tracked = path == self.configured.snapshot && !config.dbfilename.is_empty();
-        SnapshotTarget { path, is_tracked, relation: Relation::Unrelated, needs_fsync: false, aof_files: vec![], port }
+        SnapshotTarget {
+            path,
+            is_tracked,
+            relation: Relation::Unrelated,
+            needs_fsync: false,
+            aof_files: vec![],
+            origin_in_aof_dir: None,
+            port,
+        }
     }
 
     /// Precedes the first base file in `dir`. Returns the AOF there if it is not this server's own, and adopts its
