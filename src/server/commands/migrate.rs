@@ -16,7 +16,7 @@ use std::time::Duration;
 use redstart_base::resp::reader::{self, Element};
 use redstart_base::resp::{Argv, encode};
 use redstart_os::net::tls::Connector;
-use redstart_store::call::{Args, Call, CmdError, CmdResult};
+use redstart_store::call::{Args, Call, CmdError, CmdResult, RemovalMark};
 use redstart_store::command::spec::*;
 use redstart_store::keyspace::{Keyspace, ValueBuf, event};
 use redstart_store::rdb::{View, dump_for_valkey, dump_payload};
@@ -374,4 +374,7 @@ fn delete_migrated(ks: &mut Keyspace, keys: &[&[u8]], call: &mut Call<'_>) {
         argv.push(key);
     }
     call.replicate_argv(argv);
+    if ks.settings.cluster {
+        call.fx.mark_removal(RemovalMark::Migration);
+    }
 }

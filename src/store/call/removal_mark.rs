@@ -18,6 +18,8 @@ pub enum RemovalMark {
     NothingFound,
     /// `DeL`: an SPOP has taken all members. It stands for an SREM of those members.
     EmptiedSet,
+    /// `dEL`: a cluster node has moved the keys with MIGRATE.
+    Migration,
 }
 
 impl RemovalMark {
@@ -32,7 +34,7 @@ impl RemovalMark {
             mark.apply(&mut marked);
             marked == name
         };
-        let marks = [RemovalMark::NothingFound, RemovalMark::Expiry, RemovalMark::EmptiedSet];
+        let marks = [RemovalMark::NothingFound, RemovalMark::Expiry, RemovalMark::EmptiedSet, RemovalMark::Migration];
         Some(marks.into_iter().filter(|_| is_mixed).find(has).unwrap_or(RemovalMark::Explicit))
     }
 
@@ -50,6 +52,7 @@ impl RemovalMark {
             RemovalMark::Expiry => [letters.nth_back(1), None],
             RemovalMark::NothingFound => [letters.next_back(), None],
             RemovalMark::EmptiedSet => [letters.next(), letters.next_back()],
+            RemovalMark::Migration => [letters.next_back(), letters.next_back()],
         };
         capitals.into_iter().flatten().for_each(u8::make_ascii_uppercase);
     }
@@ -57,13 +60,19 @@ impl RemovalMark {
 
 #[cfg(test)]
 mod tests {
-    use super::RemovalMark::{self, EmptiedSet, Expiry, Explicit, NothingFound};
+    use super::RemovalMark::{self, EmptiedSet, Expiry, Explicit, Migration, NothingFound};
 
     /// Later releases must read these spellings in the AOF.
     #[test]
     fn marks_keep_their_stored_format() {
-        let marks =
-            [(Explicit, "del"), (Expiry, "dEl"), (NothingFound, "deL"), (EmptiedSet, "DeL"), (Expiry, "unliNk")];
+        let marks = [
+            (Explicit, "del"),
+            (Expiry, "dEl"),
+            (NothingFound, "deL"),
+            (EmptiedSet, "DeL"),
+            (Migration, "dEL"),
+            (Expiry, "unliNk"),
+        ];
         for (mark, stored) in marks {
             let mut name = stored.to_ascii_uppercase().into_bytes();
             mark.apply(&mut name);

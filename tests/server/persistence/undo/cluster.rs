@@ -73,6 +73,26 @@ fn cluster_undo_repairs_and_reverts_a_deletion_that_reached_the_shards_in_turn()
 }
 
 #[test]
+fn cluster_undo_does_not_list_a_key_by_key_migration() {
+    let shop = Shop::new();
+    let (source, target) = (&shop.0[0], &shop.0[1]);
+    let (port, orders) = (target.port.to_string(), shop.orders(0, ""));
+    let Reply::Int(slot) = source.call(&["CLUSTER", "KEYSLOT", &shop.0.tag_of(0)]) else { panic!("no slot") };
+    send(target.client(), &format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id()));
+    send(source.client(), &format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id()));
+    let options = ["MIGRATE", "127.0.0.1", &port, "", "0", "60000", "KEYS"];
+    source.client().wait_server_ms(1000);
+    source.call_ok(&options.into_iter().chain(orders.split_whitespace()).collect::<Vec<_>>());
+    for node in [target, source] {
+        send(node.client(), &format!("CLUSTER SETSLOT {slot} NODE {}", target.id()));
+    }
+    shop.send_in_own_second(1, &format!("DEL{}", shop.orders(1, "")));
+    let output = shop.undo("");
+    assert_says(&output, 0, r#"DEL on "order:*", 50 keys"#);
+    assert!(output.out.matches("DEL on").count() == 1 && !output.out.contains("RESTORE"), "{}", output.out);
+}
+
+#[test]
 fn cluster_undo_uses_a_replica_and_names_a_shard_that_it_cannot_check() {
     let shop = Shop::new();
     assert_says(&shop.undo("last-flush --yes"), 1, "no flush");

@@ -47,11 +47,12 @@ pub fn list(config: &Config, registry: &Registry, request: &Request, respond: &m
     Ok(())
 }
 
-/// Returns the command for which a write counts. Expiries and removals that found nothing are no mistakes.
+/// Returns the command for which a write counts. Expiries, migrations and removals that found nothing are no mistakes.
 pub(super) fn counted_spec(registry: &Registry, args: Args<'_>) -> Option<&'static Spec> {
     let spec = Some(registry.entry(registry.lookup(args).ok()?).spec).filter(|spec| spec.arity_fits(args.len()))?;
     match mark_of(spec, args) {
-        Some(RemovalMark::Expiry | RemovalMark::NothingFound) => None,
+        Some(RemovalMark::Expiry | RemovalMark::NothingFound | RemovalMark::Migration) => None,
+        None if spec.undo == (Undo::Restore { is_migration: true }) => None,
         Some(RemovalMark::EmptiedSet) => Some(srem_spec()),
         Some(RemovalMark::Explicit) | None => Some(spec),
     }
