@@ -231,6 +231,10 @@ impl Sentinel {
             self.broadcast_hello(facts, key);
             self.poll(facts, InstanceId::Master(key));
         } else {
+            // The voters can then withdraw an outdated final offset before it excludes a replica.
+            for peer in Vec::from_iter(self.masters[&key].peers.keys().copied()) {
+                self.relay_final_offset(facts, InstanceId::Peer(key, peer));
+            }
             self.vote(facts, key, epoch, &self.id.clone());
             self.ask_peers(facts, key);
         }

@@ -2,7 +2,8 @@
 //!
 //! The master sends it to the subscribers of the hello channel as a simple string. PUBLISH delivers only bulk strings,
 //! so no client can forge it, and other sentinels ignore it. While the master is down, the sentinels repeat it to each
-//! other, because the one that leads the failover may have missed it.
+//! other, because the one that leads the failover may have missed it. That sentinel may also have missed the master's
+//! return, so the others withdraw an announcement that they know to be outdated.
 //!
 //! Counterpart in C Redis: none.
 
@@ -45,6 +46,10 @@ impl FinalOffset {
         Some(FinalOffset { replids, stamp: stamp.parse().ok()?, offset })
     }
 
+    fn withdrawal(self) -> FinalOffset {
+        FinalOffset { offset: None, ..self }
+    }
+
     fn names(&self, replid: &str) -> bool {
         is_replid_set(replid) && self.replids.iter().any(|id| id.as_str() == replid)
     }
@@ -81,15 +86,19 @@ impl Sentinel {
         }
     }
 
-    /// Repeats the final offset of a master that does not answer to another sentinel, with its age in milliseconds.
+    /// Repeats the final offset of a master that does not answer to another sentinel.
     pub(super) fn relay_final_offset(&mut self, facts: &Facts, peer: InstanceId) {
-        let master = &self.masters[&peer.master()];
-        let is_away = master.server.down_since.is_some() || !self.is_up(&master.server);
-        if let Some((announced, at)) = master.server.final_offset.filter(|(it, _)| is_away && it.offset.is_some()) {
-            let text = format!("{announced} {} {}", facts.now.since(at).max(0), master.name);
-            let request = vec![b"PUBLISH".to_vec(), HELLO_CHANNEL.to_vec(), text.into_bytes()];
-            self.send_request(peer, PendingRequest::Ignored, request);
+        let server = &self.masters[&peer.master()].server;
+        let is_away = server.down_since.is_some() || !self.is_up(server);
+        if let Some((announced, at)) = server.final_offset.filter(|(it, _)| is_away && it.offset.is_some()) {
+            self.send_final_offset(peer, announced, facts.now.since(at).max(0));
         }
+    }
+
+    fn send_final_offset(&mut self, peer: InstanceId, announced: FinalOffset, age_ms: i64) {
+        let text = format!("{announced} {age_ms} {}", self.masters[&peer.master()].name);
+        let request = vec![b"PUBLISH".to_vec(), HELLO_CHANNEL.to_vec(), text.into_bytes()];
+        self.send_request(peer, PendingRequest::Ignored, request);
     }
 
     /// Adopts a final offset that another sentinel has repeated, unless this sentinel knows of the same or a later
@@ -102,9 +111,21 @@ impl Sentinel {
         {
             let server = &mut self.masters.get_mut(&key).expect("master exists").server;
             let at = facts.now.plus(-i64::from(age_ms));
-            let is_later = server.final_offset.is_none_or(|(held, _)| announced.stamp > held.stamp);
-            if is_later && !announced.is_superseded(server, at) {
-                server.final_offset = Some((announced, at));
+            // While the master is just returning, or after another shutdown, a lagging replica must stay excluded.
+            let has_crashed =
+                server.down_since > server.info_at && server.final_offset.is_none_or(|(held, _)| held.offset.is_none());
+            if let Some((held, _)) = &mut server.final_offset
+                && announced == held.withdrawal()
+            {
+                *held = announced;
+            } else if !announced.is_superseded(server, at) {
+                if server.final_offset.is_none_or(|(held, _)| announced.stamp > held.stamp) {
+                    server.final_offset = Some((announced, at));
+                }
+            } else if announced.offset.is_some() && has_crashed {
+                for peer in Vec::from_iter(self.masters[&key].peers.keys().copied()) {
+                    self.send_final_offset(InstanceId::Peer(key, peer), announced.withdrawal(), age_ms.into());
+                }
             }
         }
     }

@@ -304,6 +304,25 @@ fn final_offset_of_an_earlier_run_does_not_exclude_a_complete_replica() {
     assert_promoted(&mut world, 1);
 }
 
+/// Each sentinel is the one that is cut off in turn, so that it also leads the failover.
+#[test]
+fn sentinel_that_has_missed_the_return_of_the_master_does_not_delay_a_later_failover() {
+    for (seed, machine) in seeds(4).flat_map(|seed| (2..5).map(move |machine| (seed, machine))) {
+        println!("REDSTART_SEED={seed}, machine {machine}");
+        let mut world = World::formed(2, 3, seed);
+        (0..3).for_each(|sentinel| set(&mut world, sentinel, "down-after-milliseconds", "5000"));
+        stop_cleanly(&mut world);
+        world.cuts.extend([(0, machine), (machine, 0), (1, machine), (machine, 1)]);
+        world.start(0);
+        world.run(3_000);
+        restart(&mut world, 0);
+        world.run(12_000);
+        world.kill(0);
+        world.cuts.clear();
+        world.until("a new master", 6_500, |world| (0..3).any(|it| world.advertised_master(it) == Some(1)));
+    }
+}
+
 #[test]
 fn sentinel_that_has_missed_two_restarts_learns_the_final_offset_from_the_others() {
     let mut world = World::formed(2, 3, 0);
