@@ -30,6 +30,8 @@ pub struct LoadedFiles {
     pub offset: u64,
     /// The replication id to which that offset refers.
     pub(crate) history: Option<HistoryTag>,
+    /// The offset of the last write in the files, if a clean shutdown has recorded it.
+    pub(crate) last_write: Option<u64>,
     /// The replication id that this node had when it stopped.
     pub(crate) last_history: Option<HistoryTag>,
     /// The files are an AOF that is not known to lack anything.
@@ -48,6 +50,7 @@ impl LoadedFiles {
             // A replica with keys advertises at least 1, so the same minimum applies here.
             offset: freshness.end.map_or(0, |(_, offset)| offset.max(1)),
             history: freshness.end.map(|(id, _)| HistoryTag::of(id)),
+            last_write: freshness.end.and(freshness.earlier.complete).map(|(_, offset)| offset.max(1)),
             last_history: freshness.last_id.map(HistoryTag::of),
             is_intact_aof: freshness.is_intact_aof,
             is_aof_with_keys: freshness.is_aof_with_keys,

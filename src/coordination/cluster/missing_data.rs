@@ -78,9 +78,10 @@ impl Cluster {
             return;
         }
         let (history, equal_history) = (self.data.history, equal_id.map(HistoryTag::of));
+        let loaded = self.data.files.last_write.unwrap_or(self.data.files.offset);
         let report = match self.may_have_old_data() {
             // A replica with another history may have newer data than these files.
-            true => DataReport { offset: self.data.files.offset, history: None, equal_history: None, is_final: true },
+            true => DataReport { offset: loaded, history: None, equal_history: None, is_final: true },
             false => DataReport { offset, history, equal_history, is_final: true },
         };
         self.broadcast_report(facts, report);

@@ -43,6 +43,8 @@ pub struct Ids {
     has_diverged: bool,
     /// The private id of the latest full sync that this replica has served since it diverged.
     private: Option<RunId>,
+    /// True if a replica has begun a sync under `id`.
+    has_served: bool,
 }
 
 /// The previous replication id, and the offset up to which it is valid.
@@ -52,11 +54,13 @@ struct SecondId {
     /// The replication offset that this server had reached under the previous id.
     offset: u64,
     has_diverged: bool,
+    /// The result of [`Ids::complete_position`] at the shutdown that ended the previous id.
+    complete: Option<(RunId, u64)>,
 }
 
 impl Ids {
     pub fn new(id: RunId) -> Ids {
-        Ids { id, second: None, third: None, has_diverged: false, private: None }
+        Ids { id, second: None, third: None, has_diverged: false, private: None, has_served: false }
     }
 
     /// Returns `master_replid2`, which is forty zeros if there is no second id.
@@ -113,7 +117,7 @@ impl Ids {
     /// Switches to a new replication id when this replica is promoted. The old id becomes `master_replid2`, valid up to
     /// `offset` unless this replica has diverged. Returns the log line.
     pub fn shift(&mut self, new: RunId, offset: u64) -> LogLine {
-        let second = Some(SecondId { id: self.id, offset, has_diverged: self.has_diverged });
+        let second = Some(SecondId { id: self.id, offset, has_diverged: self.has_diverged, complete: None });
         *self = Ids { second, ..Ids::new(new) };
         LogLine::warning(format!(
             "Setting secondary replication ID to {}, which ends at offset {}. The new ID is {}",
@@ -126,7 +130,7 @@ impl Ids {
     /// Switches to a new replication id. The old id becomes `master_replid2`, valid up to `offset`. Used on a replica
     /// whose newly promoted master replies `+CONTINUE` with a new id.
     pub fn rotate(&mut self, new: RunId, offset: u64) {
-        self.second = Some(SecondId { id: self.id, offset, has_diverged: false });
+        self.second = Some(SecondId { id: self.id, offset, has_diverged: false, complete: None });
         self.id = new;
     }
 
@@ -139,7 +143,7 @@ impl Ids {
     /// snapshot are lost, so `master_replid` must be new. Replicas that were not ahead of the snapshot can still resync
     /// partially.
     pub fn resume_as_master(&mut self, saved: &RdbReplInfo) {
-        self.second = Some(SecondId { id: saved.id, offset: saved.offset, has_diverged: false });
+        self.second = Some(SecondId { id: saved.id, offset: saved.offset, has_diverged: false, complete: None });
     }
 
     /// Returns the second id and its last offset, if a replica at that position has the writes up to `last_write`.
@@ -150,6 +154,31 @@ impl Ids {
     /// Restores the result of `second_with_all_writes` after a restart.
     pub fn set_third(&mut self, third: Option<(RunId, u64)>) {
         self.third = third;
+    }
+
+    /// Records that a replica may have the current id.
+    pub fn mark_served(&mut self) {
+        self.has_served = true;
+    }
+
+    /// Returns the offset of the last write, and an earlier id under which a replica can have reached it. `last_write`
+    /// is that offset according to the backlog, which knows only the stream of this run.
+    pub fn final_position(&self, last_write: u64) -> (Option<RunId>, u64) {
+        let Some((second, _)) = self.second_with_all_writes(last_write) else { return (None, last_write) };
+        let (id, offset) = self.second.and_then(|it| it.complete).unwrap_or((second, last_write));
+        (Some(id), offset)
+    }
+
+    /// Returns the position from which a replica has every write. Each restart changes the id, so a run without writes
+    /// and replicas passes on the position that it has inherited.
+    pub fn complete_position(&self, last_write: u64) -> (RunId, u64) {
+        let (earlier, offset) = self.final_position(last_write);
+        (earlier.filter(|_| !self.has_served).unwrap_or(self.id), offset)
+    }
+
+    /// Restores the result of `complete_position` after a master's restart.
+    pub fn set_complete_position(&mut self, position: Option<(RunId, u64)>) {
+        self.second.iter_mut().for_each(|second| second.complete = position);
     }
 }
 

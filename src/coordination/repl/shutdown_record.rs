@@ -9,6 +9,7 @@
 //! position <replication id> 48911 0      the replication offset and the database that the stream has selected
 //! last-write 48818                       the offset after the last write, if commands such as PING follow it
 //! previous <replication id> 48818        the previous id and its last offset, if no write follows it
+//! complete <replication id> 48790        the position from which a replica has all of a master's keys
 //! checksum 5be07a91c3d2f468              the CRC-64 of the lines above
 //! ```
 
@@ -45,6 +46,9 @@ pub struct EarlierPositions {
     pub last_write: Option<u64>,
     /// The previous replication id of a master and its last offset, if the master has written nothing since.
     pub previous: Option<(RunId, u64)>,
+    /// The position from which a replica may replace this master. It may lack Pub/Sub messages, so a partial resync
+    /// does not use this position.
+    pub complete: Option<(RunId, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,6 +79,9 @@ impl fmt::Display for ShutdownRecord {
         if let Some((id, offset)) = self.earlier.previous {
             writeln!(lines, "previous {id} {offset}")?;
         }
+        if let Some((id, offset)) = self.earlier.complete {
+            writeln!(lines, "complete {id} {offset}")?;
+        }
         writeln!(f, "{lines}checksum {:016x}", crc64::update(0, lines.as_bytes()))
     }
 }
@@ -104,6 +111,9 @@ impl FromStr for ShutdownRecord {
                 ["previous", id, offset] => {
                     record.earlier.previous = RunId::parse(id.as_bytes()).zip(offset.parse().ok())
                 }
+                ["complete", id, offset] => {
+                    record.earlier.complete = RunId::parse(id.as_bytes()).zip(offset.parse().ok())
+                }
                 // A later release may add lines.
                 _ => {}
             }
@@ -126,7 +136,11 @@ mod tests {
     fn changed_or_truncated_record_is_rejected() {
         let position = Some(RdbReplInfo { id: RunId::ZERO, offset: 77, stream_db: 3 });
         let aof = Some(Fingerprint::default());
-        let earlier = EarlierPositions { last_write: Some(40), previous: Some((RunId::ZERO, 54)) };
+        let earlier = EarlierPositions {
+            last_write: Some(40),
+            previous: Some((RunId::ZERO, 54)),
+            complete: Some((RunId::ZERO, 31)),
+        };
         let record = ShutdownRecord { keys: 5, aof, snapshot: None, position, earlier };
         let text = record.to_string();
         assert_eq!(text.parse(), Ok(record));

@@ -23,7 +23,7 @@ const WITHDRAWN: &str = "none";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FinalOffset {
-    /// The master's current and previous replication id.
+    /// The master's current and previous replication id. The latter skips runs without writes and replicas.
     pub replids: [RunId; 2],
     /// The master's Unix time in microseconds. It orders the announcements, which can arrive late.
     pub stamp: i64,
@@ -67,7 +67,7 @@ impl FinalOffset {
         if self.names(&replica.replid) || self.names(&replica.replid2) {
             (Some(replica.offset) < self.offset).then_some(DataGap::Behind)
         } else {
-            // Each restart gives the master a new id, so this replica has missed at least its whole last run.
+            // This replica has missed a whole run that had writes or other replicas, or that followed a crash.
             is_replid_set(&replica.replid).then_some(DataGap::Unsynced)
         }
     }

@@ -313,8 +313,8 @@ impl Server {
             node.secret.save_own_secret(&node.file.key_path());
             // Announce the offset before the final save, which may take longer than the node timeout.
             if keeps_data {
-                let offset = self.replication.backlog.offset_before_messages();
-                let equal_id = self.replication.ids.second_with_all_writes(offset).map(|(id, _)| id);
+                let last_write = self.replication.backlog.offset_before_messages();
+                let (equal_id, offset) = self.replication.ids.final_position(last_write);
                 node.core.announce_final_offset(&facts, offset, equal_id);
             }
             node.core.shut_down(&facts);

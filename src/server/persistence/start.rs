@@ -201,6 +201,7 @@ impl Server {
             self.replication.ids.mark_diverged(position.id);
         }
         self.replication.ids.set_third(freshness.earlier.previous);
+        self.replication.ids.set_complete_position(freshness.earlier.complete);
         if let Some(last_write) = freshness.earlier.last_write {
             self.replication.backlog.set_lost_control_range(last_write..position.offset);
         }

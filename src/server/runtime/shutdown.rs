@@ -120,6 +120,7 @@ impl Replication {
         EarlierPositions {
             last_write: (last_write < self.backlog.offset()).then_some(last_write),
             previous: self.ids.second_with_all_writes(last_write).filter(|_| !self.is_replica()),
+            complete: (!self.is_replica()).then(|| self.ids.complete_position(self.backlog.offset_before_messages())),
         }
     }
 }

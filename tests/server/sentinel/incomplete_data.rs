@@ -97,6 +97,37 @@ fn sentinel_replaces_a_stopped_master_with_a_replica_that_lacks_only_messages() 
 }
 
 #[test]
+#[ignore = "slow"]
+fn sentinel_promotes_a_replica_that_has_missed_several_restarts_only_if_it_has_every_write() {
+    for (appendonly, has_write) in [("no", false), ("yes", false), ("yes", true)] {
+        let args = ["--appendonly", appendonly];
+        let (mut master, replica, sentinel) = group(&args);
+        disconnect(&master, &replica);
+        for run in 0..3 {
+            master.client().call(&["PUBLISH", "news", "x"]);
+            if has_write && run == 1 {
+                assert_eq!(master.client().call(&["SET", "unreplicated", "v"]), status("OK"));
+            }
+            assert_eq!(master.stop(), Some(0));
+            let port = master.port;
+            master = start_master(master.into_dir(), port, &args);
+            wait_until("the sentinel's subscription", || {
+                master.client().call(&["PUBSUB", "NUMSUB", "__sentinel__:hello"]).list()[1] == Reply::Int(1)
+            });
+        }
+        assert_eq!(master.stop(), Some(0));
+        allow_failover(&sentinel);
+        if has_write {
+            wait_until("the refusal", || {
+                sentinel.dir().read("sentinel.log").contains("has not synced with the master")
+            });
+        } else {
+            wait_until("the failover", || master_port(&sentinel) == replica.port);
+        }
+    }
+}
+
+#[test]
 fn sentinel_replaces_a_stopped_master_without_persistence_with_a_lagging_replica() {
     let (mut master, replica, sentinel) = group(&["--save", ""]);
     disconnect(&master, &replica);

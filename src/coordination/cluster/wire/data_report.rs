@@ -23,7 +23,7 @@ pub struct DataReport {
     pub(crate) offset: u64,
     /// The replication id to which the offset refers.
     pub(crate) history: Option<HistoryTag>,
-    /// The master's previous replication id, if it has written nothing under the present one.
+    /// An earlier replication id of the master, if it has written nothing since.
     pub(crate) equal_history: Option<HistoryTag>,
     /// True if the master has shut down with the writes up to this offset on disk. Otherwise it had keys at this offset.
     pub(crate) is_final: bool,

@@ -31,7 +31,7 @@ fn after_shutdown() -> Evidence<'static> {
     let position = Some(RdbReplInfo { id: id(1), offset: 1074, stream_db: 0 });
     let mut evidence = after_crash();
     evidence.aof = fingerprint(60);
-    let earlier = EarlierPositions { last_write: Some(1060), previous: None };
+    let earlier = EarlierPositions { last_write: Some(1060), ..EarlierPositions::default() };
     evidence.shutdown_record = Some(ShutdownRecord { keys: 3, aof: evidence.aof, snapshot: None, position, earlier });
     evidence.group.shutdown = Some(GroupShutdown { offset: 1060, position: (id(1), 1074) });
     evidence

@@ -82,6 +82,26 @@ fn psync_accepts_the_second_id_up_to_the_promotion_offset() {
 }
 
 #[test]
+fn complete_position_survives_restarts_until_a_write_or_a_sync() {
+    let restart = |old: Ids, seed| {
+        let mut ids = Ids::new(id(seed));
+        ids.resume_as_master(&RdbReplInfo { id: old.id, offset: 300, stream_db: 0 });
+        ids.set_complete_position(Some(old.complete_position(if old.id == id(1) { 250 } else { 300 })));
+        ids
+    };
+    let mut ids = (2..6).fold(Ids::new(id(1)), restart);
+    assert_eq!(ids.final_position(300), (Some(id(1)), 250));
+    assert_eq!((ids.final_position(301), ids.complete_position(301)), ((None, 301), (id(5), 301)));
+    ids.mark_served();
+    assert_eq!(ids.final_position(300), (Some(id(1)), 250));
+    assert_eq!(restart(ids, 6).final_position(300), (Some(id(5)), 250));
+    ids.mark_diverged(id(4));
+    assert_eq!(ids.final_position(300), (None, 300));
+    ids.shift(id(7), 400);
+    assert_eq!(ids.final_position(400), (Some(id(5)), 400));
+}
+
+#[test]
 fn psync_question_mark_is_not_a_failed_partial_resync() {
     let (ids, backlog) = master();
     let request = Request { id: b"?", byte: -1 };

@@ -137,6 +137,7 @@ impl Server {
         let client_ref = self.clients[client_index].reference(client_index);
         self.clients[client_index].flags.insert(Flags::REPLICA);
         self.replication.master.peers.push(client_ref);
+        self.replication.ids.mark_served();
         self.update_client_memory(client_index);
     }
 

@@ -50,6 +50,25 @@ fn replica_behind_a_stopped_master_takes_over_on_command() {
 
 #[test]
 #[ignore = "slow"]
+fn replica_with_every_write_takes_over_although_it_has_missed_several_restarts() {
+    let options = "--cluster-replica-validity-factor 0 --appendonly yes --cluster-replica-no-failover yes";
+    let mut cluster = form_with(3, 1, SHORT_TIMEOUT, options);
+    cluster.wait("the write", || cluster[0].run("SET {b} v") == status("OK"));
+    cluster.wait_replicated(0, 3);
+    cluster[3].ok("CONFIG SET masteruser unknown-user masterauth wrong");
+    assert_eq!(cluster[0].run("CLIENT KILL TYPE replica"), Reply::Int(1));
+    for _ in 0..3 {
+        cluster[0].stop();
+        cluster[0].start();
+        cluster.wait("the master serves", || cluster[0].run("GET {b}") == bulk("v"));
+    }
+    cluster[0].stop();
+    cluster[3].ok("CONFIG SET cluster-replica-no-failover no");
+    cluster.wait("the replica serves", || cluster[3].run("GET {b}") == bulk("v"));
+}
+
+#[test]
+#[ignore = "slow"]
 fn replica_behind_a_stopped_master_without_persistence_takes_over() {
     for (options, command) in [("", &["SHUTDOWN"][..]), ("--save 3600 1", &["SHUTDOWN", "NOSAVE"])] {
         let cluster = stop_beside_lagging_replica(options, command);
