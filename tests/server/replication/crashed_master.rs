@@ -170,6 +170,28 @@ fn replica_gives_up_a_silent_connection_only_if_the_master_has_restarted() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn replica_logs_once_that_its_user_may_not_probe_a_silent_master() {
+    with_netns(&["10.9.0.2"], || {
+        let (master, replica) = pair("--repl-timeout 600");
+        master.ok("ACL SETUSER replication on >secret +psync +replconf +ping");
+        replica.ok("CONFIG SET masteruser replication masterauth secret bind-source-addr 10.9.0.2");
+        replica.run("CLIENT KILL TYPE master");
+        wait_until("the new link", || master.client().info("slave0").contains("10.9.0.2"));
+        wait_for_sync(&master, &replica);
+        cut_link("127.0.0.1", "10.9.0.2");
+        replica.ok("CONFIG SET bind-source-addr 127.0.0.1");
+        let warnings = || replica.log().matches("the permission +info").count();
+        wait_until("the warning", || warnings() > 0);
+        let mut client = master.client();
+        let mut connections = || client.info("total_connections_received").parse::<u64>().unwrap();
+        let before = connections();
+        wait_until("further probes", || connections() >= before + 3);
+        assert_eq!(warnings(), 1);
+    });
+}
+
+#[test]
 fn published_messages_do_not_put_a_replica_ahead() {
     let (mut master, replica) = pair("");
     master.ok("SAVE");

@@ -27,6 +27,11 @@ const STREAM_RETRANSMISSIONS: u8 = 3;
 pub(super) struct Probe {
     link: Option<LinkId>,
     next_us: u64,
+    has_logged_denial: bool,
+}
+
+fn is_denied(replies: &[u8]) -> bool {
+    replies.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"-NOPERM"))
 }
 
 impl Server {
@@ -83,7 +88,20 @@ impl Server {
                 self.links.close(&mut self.net, id);
                 self.reconnect_if_silent();
             }
+            Event::Input(_) if is_denied(self.links.input(id)) => self.log_denied_probe(),
             _ => {}
+        }
+    }
+
+    fn log_denied_probe(&mut self) {
+        if let Some(replica) = &mut self.replication.replica_state
+            && !std::mem::replace(&mut replica.probe.has_logged_denial, true)
+        {
+            log::warn!(
+                "The master denies INFO to this replica, which therefore notices a reset of the master's machine late. \
+                 Writes that the master accepts meanwhile can be lost. On the master, give the replica's user \
+                 (masteruser) the permission +info."
+            );
         }
     }
 
