@@ -157,9 +157,9 @@ fn origin_path(snapshot: &Path) -> PathBuf {
     files::with_suffix(snapshot, ".origin")
 }
 
-/// Returns the path of the origin file in the AOF directory.
+/// Returns the path of the origin file in the AOF directory. Its name differs, because that may be the data directory.
 pub(super) fn path_in_aof_dir(config: &Config) -> PathBuf {
-    origin_path(&config.aof_dir().join(&config.dbfilename))
+    files::with_suffix(&config.aof_dir().join(&config.dbfilename), ".newer")
 }
 
 pub(super) fn has_file(snapshot: &Path) -> bool {

@@ -81,7 +81,7 @@ fn await_save(server: &Server) {
 
 #[test]
 fn routine_restarts_and_saves_keep_no_copy() {
-    for config in [YES, NO] {
+    for config in [YES, NO, &format!("{YES}appenddirname .\n")] {
         let mut dir = TempDir::new();
         for end in [stop, kill, stop, kill] {
             let server = run(dir, config, "INCR a;SAVE;INCR a;BGSAVE");
