@@ -18,7 +18,7 @@ pub(crate) mod databases;
 mod describe;
 pub mod file_syntax;
 pub mod log;
-mod requirepass;
+pub(crate) mod requirepass;
 pub mod selector;
 pub mod user;
 pub mod users;

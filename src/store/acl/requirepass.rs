@@ -18,6 +18,23 @@ fn copy_marker(digits: &[u8]) -> [Vec<u8>; 2] {
     [[b"!", digits].concat(), [b"#", digits].concat()]
 }
 
+/// Returns the `words` of a `user` line without a marker whose password an operator has replaced in that line.
+pub fn without_stale_marker(words: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    let adds = |rule: &Vec<u8>, digits: &[u8]| match rule.split_first() {
+        Some((b'#', known)) => known == digits,
+        Some((b'>', password)) => hash(password) == digits,
+        _ => false,
+    };
+    let is_stale = |(at, pair): (usize, &[Vec<u8>])| {
+        let digits = pair[0].get(1..).unwrap_or_default();
+        pair == copy_marker(digits) && !words[..at].iter().any(|rule| adds(rule, digits))
+    };
+    match words.windows(2).enumerate().position(is_stale) {
+        Some(at) => [&words[..at], &words[at + 2..]].concat(),
+        None => words.to_vec(),
+    }
+}
+
 impl User {
     /// Gives `requirepass` to the default user, in place of `nopass` or of a copy that `rules` mark. `rules` are the
     /// words of the `user` line that defined the user, if any.

@@ -120,6 +120,19 @@ fn rewrite_keeps_a_user_line_that_repeats_requirepass() {
 }
 
 #[test]
+fn password_in_a_marked_user_line_can_be_replaced_by_hand() {
+    for requirepass in ["old", "new", ""] {
+        let server = start("requirepass old\nuser default on >old ~* &* +@all\n", &[]);
+        run(&server, "old", &["CONFIG REWRITE"]);
+        let text = server.dir.read("redis.conf");
+        let digits = &text.split_once(" !").unwrap().1[..64];
+        server.dir.write("redis.conf", &text.replacen(&format!("#{digits}"), ">new", 1));
+        edit(&server, requirepass);
+        assert_eq!(accepted(&restart(server, &[])), ["new"], "{requirepass}");
+    }
+}
+
+#[test]
 fn config_set_outranks_an_edited_include() {
     for passwords in [&["new", "old"][..], &["old"], &[""]] {
         let private = TempDir::new();
