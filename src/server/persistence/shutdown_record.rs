@@ -95,7 +95,7 @@ fn take_record(path: &Path) -> io::Result<ShutdownRecord> {
 
 impl Persistence {
     /// Writes the record, if the next start can use it. The AOF must have been fsynced. `has_saved` is true if the
-    /// shutdown has saved a snapshot.
+    /// shutdown has saved a snapshot, and `has_streamed` if the replication offset has advanced.
     pub(crate) fn write_shutdown_record(
         &self,
         config: &Config,
@@ -103,6 +103,7 @@ impl Persistence {
         position: Option<RdbReplInfo>,
         earlier: EarlierPositions,
         has_saved: bool,
+        has_streamed: bool,
     ) {
         if has_saved && config.snapshot_path() == self.aof.configured_snapshot() {
             // The snapshot has all data, so a start with `appendonly no` need not load the AOF.
@@ -110,7 +111,9 @@ impl Persistence {
         }
         // Without a record, the next start would count as a crash, and yield to a replica with newer data. A replica
         // needs none for that, and its record could hide the crash of a master in the same directory.
-        let may_have_replicas = position.is_some() && config.replicaof.is_none();
+        // A master whose backlog has expired has no position, and its empty snapshot looks like that of a lost dataset.
+        let is_blank = has_saved && keys == 0;
+        let may_have_replicas = (position.is_some() || has_streamed || is_blank) && config.replicaof.is_none();
         let position = position.filter(|_| !self.aof.differs_from_stream);
         let earlier = position.map(|_| earlier).unwrap_or_default();
         let has_aof = self.aof.has_whole_dataset(config);

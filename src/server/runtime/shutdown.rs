@@ -379,7 +379,8 @@ impl Server {
         self.stop_listening();
         if is_clean {
             let (keys, earlier) = (self.ks.total_keys(), self.replication.earlier_positions());
-            self.persistence.write_shutdown_record(&self.config, keys, self.rdb_repl_info(), earlier, saved);
+            let (position, has_streamed) = (self.rdb_repl_info(), self.replication.backlog.offset() > 0);
+            self.persistence.write_shutdown_record(&self.config, keys, position, earlier, saved, has_streamed);
         }
         self.replication.record_group_shutdown(self.rdb_repl_info());
         crate::startup::notify_supervisor("STOPPING=1\n");

@@ -192,6 +192,29 @@ fn replica_logs_once_that_its_user_may_not_probe_a_silent_master() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn clean_restart_keeps_a_flush_after_the_backlog_has_expired() {
+    for case in ["snapshot", "no persistence", "earlier restart"] {
+        let (mut master, replica) = pair("--repl-backlog-ttl 1");
+        replica.signal(Signal::SIGSTOP);
+        master.run("CLIENT KILL TYPE replica");
+        wait_until("the backlog to expire", || master.client().info("repl_backlog_active") == "0");
+        if case == "earlier restart" {
+            master.restart();
+        }
+        master.ok("FLUSHALL");
+        if case == "no persistence" {
+            master.call_ok(&["CONFIG", "SET", "save", ""]);
+            std::fs::remove_file(master.dir().join("dump.rdb")).unwrap();
+        }
+        master.restart();
+        replica.signal(Signal::SIGCONT);
+        wait_for_sync(&master, &replica);
+        assert!(!has_new_key(&master) && !has_new_key(&replica), "{case}");
+    }
+}
+
+#[test]
 fn published_messages_do_not_put_a_replica_ahead() {
     let (mut master, replica) = pair("");
     master.ok("SAVE");
