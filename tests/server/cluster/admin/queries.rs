@@ -201,7 +201,7 @@ fn queries_that_wait_for_a_scan_do_not_delay_those_of_other_indexes() {
     cluster[0].ok("FT.CREATE other PREFIX 1 o: SCHEMA t TEXT");
     let script = "for n = 1, 5000 do redis.call('HSET', 'd:{a}' .. n, 'v', redis.sha1hex(n)) end";
     assert_eq!(cluster[1].call(&["EVAL", script, "0"]), Reply::Nil);
-    // The scan of this field takes minutes.
+    // The scan of this field takes far longer than the rest of the test.
     cluster[0].ok(&format!("{CREATE} v VECTOR HNSW 10 TYPE INT8 DIM 40 DISTANCE_METRIC L2 M 512 EF_CONSTRUCTION 4096"));
     assert_error(&cluster[0].run("FT.AGGREGATE i * TIMEOUT 20"), "still indexing");
 
@@ -221,7 +221,7 @@ fn query_after_alter_waits_for_a_master_only_if_it_names_a_new_field() {
     let script =
         "for n = 1, 5000 do redis.call('HSET', 'd:{a}' .. n, 't', 'old', 'u', 'new', 'v', redis.sha1hex(n)) end";
     assert_eq!(cluster[1].call(&["EVAL", script, "0"]), Reply::Nil);
-    // The scan of the vectors takes minutes.
+    // The scan of the vectors takes far longer than the rest of the test.
     cluster[0].ok(
         "FT.ALTER i SCHEMA ADD u TEXT v VECTOR HNSW 10 TYPE INT8 DIM 40 DISTANCE_METRIC L2 M 512 EF_CONSTRUCTION 4096",
     );
