@@ -101,6 +101,12 @@ impl ClusterNode {
         let owners = self.core.owners();
         self.core.state().is_ok && !self.waits_for_disk() && owners.migrating.is_empty() && owners.importing.is_empty()
     }
+
+    /// Returns true if the slot is in the migrating or importing state on this node.
+    pub(crate) fn is_slot_open(&self, slot: Slot) -> bool {
+        let owners = self.core.owners();
+        owners.migrating.contains_key(&slot) || owners.importing.contains_key(&slot)
+    }
 }
 
 /// Returns a node's endpoint for clients, according to `cluster-preferred-endpoint-type`.
@@ -317,8 +323,7 @@ impl Server {
         // A replica answers reads as its master would, also while a slot migrates.
         let acts_for_shard = me.is_master() || (route.is_readonly || route.is_channel) && !route.writes;
         // While the slot migrates, the key may exist in the other database on either node.
-        let is_open = || core.owners().migrating.contains_key(&slot) || core.owners().importing.contains_key(&slot);
-        if route.crosses_databases && acts_for_shard && is_open() {
+        if route.crosses_databases && acts_for_shard && node.is_slot_open(slot) {
             return Err(Redirect::Unstable);
         }
         if owner == MYSELF || acts_for_shard && me.master == Some(owner) {

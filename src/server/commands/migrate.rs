@@ -15,10 +15,11 @@ use std::time::Duration;
 
 use redstart_base::resp::reader::{self, Element};
 use redstart_base::resp::{Argv, encode};
+use redstart_coordination::cluster::Slot;
 use redstart_os::net::tls::Connector;
 use redstart_store::call::{Args, Call, CmdError, CmdResult, RemovalMark};
 use redstart_store::command::spec::*;
-use redstart_store::keyspace::{Keyspace, ValueBuf, event};
+use redstart_store::keyspace::{ValueBuf, event};
 use redstart_store::rdb::{View, dump_for_valkey, dump_payload};
 
 use super::{ServerCommand, ServerHandler};
@@ -248,7 +249,7 @@ fn migrate(srv: &mut Server, call: &mut Call<'_>) -> CmdResult {
     if !options.copy {
         let moved =
             keys.iter().zip(&attempt.replies).filter(|(_, error)| attempt.setup_error.is_none() && error.is_none());
-        delete_migrated(&mut srv.ks, &moved.map(|(key, _)| *key).collect::<Vec<_>>(), call);
+        delete_migrated(srv, &moved.map(|(key, _)| *key).collect::<Vec<_>>(), call);
     }
     if let Some(text) = attempt.first_error() {
         return Err(CmdError::text([b"ERR Target instance replied with error: ", text.as_slice()].concat()));
@@ -362,19 +363,18 @@ fn exchange(
 }
 
 /// Deletes the migrated keys and propagates their deletion.
-fn delete_migrated(ks: &mut Keyspace, keys: &[&[u8]], call: &mut Call<'_>) {
-    if keys.is_empty() {
-        return;
-    }
+fn delete_migrated(srv: &mut Server, keys: &[&[u8]], call: &mut Call<'_>) {
+    let Some(first) = keys.first() else { return };
     let mut argv = Argv::new();
     argv.push(b"DEL");
     for key in keys {
-        ks.delete_migrated(key, call);
+        srv.ks.delete_migrated(key, call);
         call.modified(key, event::DEL, 1);
         argv.push(key);
     }
     call.replicate_argv(argv);
-    if ks.settings.cluster {
+    // The keys of another slot leave the cluster, which may be a mistake.
+    if srv.cluster.as_ref().is_some_and(|node| node.is_slot_open(Slot::of(first))) {
         call.fx.mark_removal(RemovalMark::Migration);
     }
 }

@@ -18,7 +18,7 @@ pub enum RemovalMark {
     NothingFound,
     /// `DeL`: an SPOP has taken all members. It stands for an SREM of those members.
     EmptiedSet,
-    /// `dEL`: a cluster node has moved the keys with MIGRATE.
+    /// `dEL`: MIGRATE has moved the keys of a migrating or importing slot.
     Migration,
 }
 

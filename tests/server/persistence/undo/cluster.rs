@@ -93,6 +93,18 @@ fn cluster_undo_does_not_list_a_key_by_key_migration() {
 }
 
 #[test]
+fn cluster_undo_lists_a_migrate_that_takes_keys_out_of_the_cluster() {
+    let shop = Shop::new();
+    let mut target = Node::new(program("redis-server")).with("--cluster-enabled no");
+    target.start();
+    let (port, orders) = (target.port.to_string(), shop.orders(0, ""));
+    let options = ["MIGRATE", "127.0.0.1", &port, "", "0", "60000", "KEYS"];
+    shop.0[0].client().wait_server_ms(1000);
+    shop.0[0].call_ok(&options.into_iter().chain(orders.split_whitespace()).collect::<Vec<_>>());
+    assert_says(&shop.undo(""), 0, r#"DEL on "order:*", 50 keys"#);
+}
+
+#[test]
 fn cluster_undo_uses_a_replica_and_names_a_shard_that_it_cannot_check() {
     let shop = Shop::new();
     assert_says(&shop.undo("last-flush --yes"), 1, "no flush");
