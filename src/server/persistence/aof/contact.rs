@@ -45,7 +45,7 @@ pub(super) struct Contact {
 
 impl Contact {
     /// Takes `master_since` from the last period of the AOF. A replica and release 0.7.0 begin a period without that time.
-    pub fn on_loaded(&mut self, annotation: Annotation<'_>) {
+    fn on_loaded(&mut self, annotation: Annotation<'_>) {
         let is_gap = annotation.line == GAP;
         if std::mem::replace(&mut self.has_loaded_gap, is_gap) && !is_gap {
             self.master_since = annotation.line.strip_prefix(MASTER_PREFIX.as_bytes()).and_then(num::parse_i64);
@@ -94,6 +94,11 @@ impl Contact {
 }
 
 impl Aof {
+    pub(super) fn on_loaded_annotation(&mut self, annotation: Annotation<'_>) {
+        self.history.on_loaded(annotation);
+        self.contact.on_loaded(annotation);
+    }
+
     /// Runs from cron. `has_lease` is false for a cluster master that the other nodes are free to replace.
     pub(super) fn check_contact(&mut self, replication: &Replication, config: &Config, clock: &Clock, has_lease: bool) {
         let was_replica = std::mem::replace(&mut self.contact.was_replica, replication.is_replica());

@@ -259,10 +259,7 @@ impl Server {
             let at = reader.offset();
             match reader.next() {
                 Ok(Chunk::Commands(commands)) => replay.run(self, part.name, commands)?,
-                Ok(Chunk::Annotation(annotation)) => {
-                    self.persistence.aof.history.on_loaded(annotation);
-                    self.persistence.aof.contact.on_loaded(annotation);
-                }
+                Ok(Chunk::Annotation(annotation)) => self.persistence.aof.on_loaded_annotation(annotation),
                 Ok(Chunk::End) => break None,
                 Err(ReadError::Truncated(fault)) => break Some(fault),
                 Err(ReadError::Damaged(damage)) if is_externally_modified(path, stored.as_ref(), damage) => {
