@@ -20,14 +20,17 @@ fn copy_marker(digits: &[u8]) -> [Vec<u8>; 2] {
 
 /// Returns the `words` of a `user` line without a marker whose password an operator has replaced in that line.
 pub fn without_stale_marker(words: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    let adds = |rule: &Vec<u8>, digits: &[u8]| match rule.split_first() {
-        Some((b'#', known)) => known == digits,
-        Some((b'>', password)) => hash(password) == digits,
-        _ => false,
+    // The digits of the password that a rule adds. Those of `nopass` are empty.
+    let added = |rule: &Vec<u8>| match rule.split_first() {
+        Some((b'#', digits)) => Some(digits.to_vec()),
+        Some((b'>', password)) => Some(hash(password).to_vec()),
+        _ => rule.eq_ignore_ascii_case(b"nopass").then(Vec::new),
     };
     let is_stale = |(at, pair): (usize, &[Vec<u8>])| {
         let digits = pair[0].get(1..).unwrap_or_default();
-        pair == copy_marker(digits) && !words[..at].iter().any(|rule| adds(rule, digits))
+        let mut earlier = words[..at].iter().filter_map(added).peekable();
+        // Without a replacement, the marker stays and stops the start, because no client could log in.
+        pair == copy_marker(digits) && earlier.peek().is_some() && earlier.all(|known| known != digits)
     };
     match words.windows(2).enumerate().position(is_stale) {
         Some(at) => [&words[..at], &words[at + 2..]].concat(),

@@ -126,6 +126,9 @@ fn password_in_a_marked_user_line_can_be_replaced_by_hand() {
         run(&server, "old", &["CONFIG REWRITE"]);
         let text = server.dir.read("redis.conf");
         let digits = &text.split_once(" !").unwrap().1[..64];
+        server.dir.write("redis.conf", &text.replacen(&format!("#{digits}"), "", 1));
+        let check = Command::new(binary()).arg("--check-config").arg(server.dir.join("redis.conf")).output().unwrap();
+        assert!(!check.status.success(), "a line without a password locks every client out");
         server.dir.write("redis.conf", &text.replacen(&format!("#{digits}"), ">new", 1));
         edit(&server, requirepass);
         assert_eq!(accepted(&restart(server, &[])), ["new"], "{requirepass}");
