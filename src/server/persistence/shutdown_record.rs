@@ -111,9 +111,9 @@ impl Persistence {
         }
         // Without a record, the next start would count as a crash, and yield to a replica with newer data. A replica
         // needs none for that, and its record could hide the crash of a master in the same directory.
-        // A master whose backlog has expired has no position, and its empty snapshot looks like that of a lost dataset.
-        let is_blank = has_saved && keys == 0;
-        let may_have_replicas = (position.is_some() || has_streamed || is_blank) && config.replicaof.is_none();
+        // A master has no position while its replicas are long away, and an empty snapshot looks like a lost dataset.
+        let has_had_replicas = position.is_some() || has_streamed || self.evidence.shutdown_record.is_some();
+        let may_have_replicas = (has_had_replicas || has_saved && keys == 0) && config.replicaof.is_none();
         let position = position.filter(|_| !self.aof.differs_from_stream);
         let earlier = position.map(|_| earlier).unwrap_or_default();
         let has_aof = self.aof.has_whole_dataset(config);

@@ -204,10 +204,14 @@ fn clean_restart_keeps_a_flush_after_the_backlog_has_expired() {
         }
         master.ok("FLUSHALL");
         if case == "no persistence" {
-            master.call_ok(&["CONFIG", "SET", "save", ""]);
             std::fs::remove_file(master.dir().join("dump.rdb")).unwrap();
+            for _ in 0..2 {
+                master.call_ok(&["CONFIG", "SET", "save", ""]);
+                master.restart();
+            }
+        } else {
+            master.restart();
         }
-        master.restart();
         replica.signal(Signal::SIGCONT);
         wait_for_sync(&master, &replica);
         assert!(!has_new_key(&master) && !has_new_key(&replica), "{case}");
