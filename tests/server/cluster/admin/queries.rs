@@ -146,7 +146,7 @@ fn hybrid_query_and_tag_values_wait_for_the_scan_of_another_master() {
 #[test]
 fn patterns_of_many_words_give_the_scores_of_one_server() {
     let cluster = form_with(2, 0, LONG_TIMEOUT, OPTIONS);
-    let server = Server::with_config("");
+    let server = Server::with_config("search-timeout 20000\n");
     let single = &mut server.client();
     let create = format!("{CREATE} g TAG n NUMERIC");
     cluster[0].ok(&create);
