@@ -5,8 +5,7 @@
 //!
 //! Counterpart in C Redis: `ACLAppendUserForLoading`.
 
-use redstart_store::acl::user::merge_selectors;
-use redstart_store::acl::{Commands, RuleContext, RuleError, User, file_syntax};
+use redstart_store::acl::{Commands, RuleContext, RuleError, User, file_syntax, line_rules};
 use redstart_store::config::parse::LoadedConfig;
 use redstart_store::config::{AclPubsubDefault, Config, Finding, Mode, Origin, RawDirective, Severity};
 
@@ -77,7 +76,7 @@ fn rejected_rules(
 ) -> Option<Vec<(RuleError, Vec<u8>)>> {
     let grammar = RuleContext { commands, all_channels: config.acl_pubsub_default == AclPubsubDefault::Allchannels };
     let mut user = User::new(b"", grammar);
-    let rules = merge_selectors(rules).ok()?.into_iter();
+    let rules = line_rules(rules).ok()?.into_iter();
     Some(rules.filter_map(|rule| Some((user.apply(grammar, &rule).err()?, rule))).collect())
 }
 

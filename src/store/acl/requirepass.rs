@@ -10,7 +10,7 @@
 //!
 //! Counterpart in C Redis: none. There, a definition always overrides `requirepass`.
 
-use super::user::{RuleContext, SanitizePayload, User, hash};
+use super::user::{RuleContext, SanitizePayload, User, hash, merge_selectors};
 
 /// Returns the rules that mark a hash as a copy of `requirepass`. They remove the password and add it again, so they
 /// have no effect in Redis, and disappear when Redis rewrites the file.
@@ -18,8 +18,10 @@ fn copy_marker(digits: &[u8]) -> [Vec<u8>; 2] {
     [[b"!", digits].concat(), [b"#", digits].concat()]
 }
 
-/// Returns the `words` of a `user` line without a marker whose password an operator has replaced in that line.
-pub fn without_stale_marker(words: &[Vec<u8>]) -> Vec<Vec<u8>> {
+/// Returns the rules of a `user` line, without a marker whose password an operator has replaced in that line. Fails as
+/// [`merge_selectors`] does.
+pub fn line_rules(words: &[impl AsRef<[u8]>]) -> Result<Vec<Vec<u8>>, usize> {
+    let mut rules = merge_selectors(words)?;
     // The digits of the password that a rule adds. Those of `nopass` are empty.
     let added = |rule: &Vec<u8>| match rule.split_first() {
         Some((b'#', digits)) => Some(digits.to_vec()),
@@ -28,14 +30,14 @@ pub fn without_stale_marker(words: &[Vec<u8>]) -> Vec<Vec<u8>> {
     };
     let is_stale = |(at, pair): (usize, &[Vec<u8>])| {
         let digits = pair[0].get(1..).unwrap_or_default();
-        let mut earlier = words[..at].iter().filter_map(added).peekable();
+        let mut earlier = rules[..at].iter().filter_map(added).peekable();
         // Without a replacement, the marker stays and stops the start, because no client could log in.
         pair == copy_marker(digits) && earlier.peek().is_some() && earlier.all(|known| known != digits)
     };
-    match words.windows(2).enumerate().position(is_stale) {
-        Some(at) => [&words[..at], &words[at + 2..]].concat(),
-        None => words.to_vec(),
+    if let Some(at) = rules.windows(2).enumerate().position(is_stale) {
+        rules.drain(at..at + 2);
     }
+    Ok(rules)
 }
 
 impl User {

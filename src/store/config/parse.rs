@@ -21,7 +21,6 @@ use super::repair::{nearest_name, repair};
 use super::table::{lookup, special};
 use super::typing_errors;
 use super::values::{ConfigObsolete, Origin, RawDirective};
-use crate::acl::requirepass::without_stale_marker;
 
 /// The maximum nesting depth of `include` lines. Deeper nesting is assumed to be an include cycle.
 const MAX_INCLUDE_DEPTH: usize = 16;
@@ -285,7 +284,7 @@ impl Loader {
         match (name, values) {
             (b"include", [pattern]) => self.include(pattern, read)?,
             (b"rename-command", [_, _]) => self.config.rename_command.push(kept()),
-            (b"user", [_, ..]) => self.config.user.push(RawDirective { words: without_stale_marker(values), ..kept() }),
+            (b"user", [_, ..]) => self.config.user.push(kept()),
             (b"loadmodule", [_, ..]) => self.config.loadmodule.push(kept()),
             (b"sentinel", []) => {}
             (b"sentinel", _) if self.mode == Mode::Sentinel => self.config.sentinel.push(kept()),

@@ -7,8 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use redstart_server::commands::specs;
-use redstart_store::acl::user::merge_selectors;
-use redstart_store::acl::{self, Commands, RuleContext};
+use redstart_store::acl::{self, Commands, RuleContext, line_rules};
 use redstart_store::config::parse::Include;
 use redstart_store::config::{AclPubsubDefault, Config, Loader, Mode, lookup, parse_lines};
 use redstart_store::metrics::info::Info;
@@ -129,7 +128,7 @@ fn read_users(config: &Config, cwd: &Path, all_channels: bool) -> Option<Users> 
     for line in &config.user {
         let (name, rules) = line.words.split_first()?;
         let mut user = acl::User::new(name, context);
-        merge_selectors(rules).ok()?.iter().try_for_each(|rule| user.apply(context, rule)).ok()?;
+        line_rules(rules).ok()?.iter().try_for_each(|rule| user.apply(context, rule)).ok()?;
         if is_default(&user) {
             user.apply_requirepass(&config.requirepass, rules);
         }

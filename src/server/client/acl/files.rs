@@ -13,9 +13,8 @@ use std::path::Path;
 use redstart_base::errors::reason;
 use redstart_os::sys::fsync::{self, Exemption};
 use redstart_os::sys::log::user_data;
-use redstart_store::acl::user::merge_selectors;
 use redstart_store::acl::users::{DEFAULT, read_file};
-use redstart_store::acl::{User, UserId, file_syntax, has_spaces};
+use redstart_store::acl::{User, UserId, file_syntax, has_spaces, line_rules};
 use redstart_store::call::{ClientIndex, CmdError};
 use redstart_store::config::Config;
 use redstart_store::config::check::{DefaultUser, ignored_password};
@@ -53,7 +52,7 @@ impl AclState {
             return Err("Critical error while loading ACLs: Spaces not allowed in ACL usernames".to_owned());
         }
         let shown = user_data(name.escape_ascii());
-        let rules = merge_selectors(&words[1..])
+        let rules = line_rules(&words[1..])
             .map_err(|_| format!("Unmatched parenthesis in the selectors of the user named '{shown}'"))?;
         // A `user default` line discards the default user's initial settings.
         let mut user = User::new(name, grammar);
