@@ -126,11 +126,11 @@ fn read_users(config: &Config, cwd: &Path, all_channels: bool) -> Option<Users> 
         user.apply_requirepass(&config.requirepass, &[]);
     }
     for line in &config.user {
-        let (name, rules) = line.words.split_first()?;
-        let mut user = acl::User::new(name, context);
-        line_rules(rules).ok()?.iter().try_for_each(|rule| user.apply(context, rule)).ok()?;
+        let (name, words) = line.words.split_first()?;
+        let (mut user, rules) = (acl::User::new(name, context), line_rules(words).ok()?);
+        rules.iter().try_for_each(|rule| user.apply(context, rule)).ok()?;
         if is_default(&user) {
-            user.apply_requirepass(&config.requirepass, rules);
+            user.apply_requirepass(&config.requirepass, &rules);
         }
         users.push(user);
     }

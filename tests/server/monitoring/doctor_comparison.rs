@@ -125,6 +125,18 @@ fn doctor_names_what_a_restart_would_lose() {
 }
 
 #[test]
+fn doctor_ignores_the_mark_of_a_replaced_password_as_the_server_does() {
+    // The SHA-256 hash of `secret`.
+    let hash = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+    let user = format!("user default on >new ~* &* +@all !{hash} #{hash} >secret");
+    let server = Server::with_config(&format!("{BASE}requirepass other\n{user}\n"));
+    let login = format!("-p {} -a new --no-auth-warning", server.port);
+    assert_eq!(run("redis-cli", &format!("{login} CONFIG SET notify-keyspace-events AKE")).1, "OK");
+    let (_, report) = run("redis-stat", &format!("doctor -a new localhost:{} 0.01", server.port));
+    assert!(report.contains("would lose notify-keyspace-events") && !report.contains("user 'default'"), "{report}");
+}
+
+#[test]
 fn doctor_fails_if_a_restart_would_bring_back_a_deleted_user() {
     let dir = TempDir::new();
     let users = dir.write("users.acl", "user former on >x\n");
