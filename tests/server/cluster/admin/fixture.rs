@@ -27,7 +27,13 @@ pub fn form(masters: usize, replicas: usize, timeout: Duration) -> Cluster {
 /// Like `form`, with more command line options for every node.
 #[track_caller]
 pub fn form_with(masters: usize, replicas: usize, timeout: Duration, options: &str) -> Cluster {
-    form_from((0..masters + replicas).map(|_| node(timeout).with(options)).collect(), masters)
+    let cluster = form_from((0..masters + replicas).map(|_| node(timeout).with(options)).collect(), masters);
+    // A snapshot names its shard, whose ID a new replica learns only from its master's next message on the bus.
+    cluster.wait("the replicas know their shards", || {
+        let shard = |index: usize| cluster[index].run("CLUSTER MYSHARDID");
+        (masters..masters + replicas).all(|replica| (0..masters).any(|master| shard(master) == shard(replica)))
+    });
+    cluster
 }
 
 /// Like `form`, from prepared nodes. Returns when every node knows the role of every other.
