@@ -15,8 +15,6 @@ use super::nodes::{MYSELF, Peer};
 use super::wire::{HistoryTag, LeaseHeader, Message};
 use crate::repl::freshness::{ClusterEvidence, Freshness};
 
-/// The minimum time for which a node does not vote after starting from a damaged nodes.conf.
-const NO_VOTE_MIN_MS: i64 = 5_000;
 /// How long the dataset must stay empty before nodes.conf records that this node has no keys. The delay avoids
 /// rewriting the file for a job queue that is empty now and then.
 const EMPTY_MS: i64 = 10_000;
@@ -297,11 +295,5 @@ impl Cluster {
             self.owners.bump_version();
             self.save_later();
         }
-    }
-
-    /// Suspends voting until any election from before the restart has ended. Called when the last vote could not be
-    /// read from nodes.conf.
-    pub fn suspend_voting(&mut self, now: Millis) {
-        self.no_vote_until = Some(now.plus(NO_VOTE_MIN_MS.max(4 * self.settings.node_timeout)));
     }
 }

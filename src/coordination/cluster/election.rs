@@ -304,9 +304,6 @@ impl Cluster {
         if message.current_epoch < self.current_epoch {
             return Some("its epoch is stale");
         }
-        if !message.is_forced && self.no_vote_until.is_some_and(|until| facts.now < until) {
-            return Some("this node has lost the record of its last vote");
-        }
         // A PONG or vote from this node lets a master write for one node timeout, and their times are not persisted.
         // After a restart, do not vote until that much time has passed.
         if !message.is_forced && facts.now.since(self.stall_detector.started) <= self.settings.node_timeout {

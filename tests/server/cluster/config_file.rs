@@ -1,7 +1,8 @@
-//! A manually edited `nodes.conf` is never overwritten without a warning and a backup copy.
+//! A `nodes.conf` that is edited or damaged. An edit is never overwritten without a warning and a backup copy.
 
 use std::process::Command;
 
+use crate::fixtures::nodes::Cluster;
 use crate::harness::{Reply, Server, TempDir, binary, cluster_ports, status, wait_until};
 
 #[track_caller]
@@ -58,10 +59,16 @@ fn an_edit_while_the_node_is_stopped_is_applied_or_kept() {
     assert!(server.dir().read("nodes.conf").contains("0-10000"));
     assert!(!server.dir().join("nodes.conf.edited").exists());
 
-    let server = restart(server, |text| text.trim_end().to_owned());
-    assert!(!server.log().contains("does not vote"), "{}", server.log());
-    let server = restart(server, |text| text.split(" shardId").next().unwrap().to_owned());
-    assert!(server.log().contains("does not vote"), "{}", server.log());
+    // An edit may lower the epochs, also if the editor drops the final newline. A truncation must not lower them.
+    let server = restart(server, |text| text.replace("Epoch 0", "Epoch 99"));
+    let server = restart(server, |text| text.replace("Epoch 99", "Epoch 77").trim_end().to_owned());
+    let has_epochs = |server: &Server| server.dir().read("nodes.conf").contains("currentEpoch 77 lastVoteEpoch 77 ");
+    assert!(has_epochs(&server));
+    let server = restart(server, |text| text.split("7 shardId").next().unwrap().to_owned());
+    assert!(has_epochs(&server));
+    let server = restart(server, |text| text.split("7 lastVoteEpoch").next().unwrap().to_owned());
+    assert!(has_epochs(&server));
+    assert!(server.log().contains("nodes.conf is incomplete"), "{}", server.log());
 
     // Without a final newline, a nodes.conf with a typo looks truncated, so the node falls back to the file's previous
     // version.
@@ -81,6 +88,32 @@ fn a_change_that_requests_no_fsync_reaches_a_backup() {
     dir.write("nodes.conf", "");
     let server = start(dir, port);
     assert_eq!(own_slots(&server.client().call(&["CLUSTER", "NODES"]).text()), "500");
+}
+
+#[test]
+fn voters_that_start_from_their_backups_take_part_in_the_next_ballot() {
+    let mut cluster = Cluster::form(vec![binary(); 4], 2);
+    let stored = |cluster: &Cluster, node: usize| cluster[node].dir().read("nodes.conf.voters");
+    wait_until("the masters have stored the voters", || (0..2).all(|node| stored(&cluster, node).contains("settled")));
+    let incarnation = |cluster: &Cluster, node: usize| stored(cluster, node).lines().next().map(str::to_owned);
+    let before = [0, 1].map(|node| incarnation(&cluster, node));
+    (0..4).for_each(|node| cluster[node].kill());
+    for node in 0..4 {
+        cluster[node].dir().write("nodes.conf", "");
+        // A node that abstained for several of these timeouts would fail the test.
+        cluster[node].add_options("--cluster-node-timeout 30000");
+        cluster[node].start();
+    }
+    cluster.wait_until_healthy();
+
+    let is_voter = |id: &String| stored(&cluster, 0).lines().any(|line| line.contains("settled") && line.contains(id));
+    let other = [2, 3].map(|node| cluster[node].id()).into_iter().find(|id| !is_voter(id)).unwrap();
+    wait_until("the other replica is a voter", || {
+        // The command fails while a change is in progress.
+        _ = cluster[0].call(&["CLUSTER", "VOTERS", &cluster[0].id(), &cluster[1].id(), &other]);
+        is_voter(&other)
+    });
+    assert_eq!([0, 1].map(|node| incarnation(&cluster, node)), before);
 }
 
 /// Runs a CLUSTER subcommand that rewrites nodes.conf.

@@ -238,9 +238,7 @@ impl Cluster {
         if self.is_bus_suspended(facts) || version < self.voters.config.version || !may_be_voter {
             return;
         }
-        let is_refused = self.epoch_refusal(message.current_epoch).is_some()
-            || self.no_vote_until.is_some_and(|until| facts.now < until);
-        if !is_refused {
+        if self.epoch_refusal(message.current_epoch).is_none() {
             self.last_vote_epoch = message.current_epoch;
             let to = self.nodes[from].id;
             self.voters.promised_to = Some(to);

@@ -94,20 +94,13 @@ impl Cluster {
         if !is_complete || voters.incarnation == 0 {
             return Err(VoterFileError(0));
         }
-        if self.is_restored_from_backup(&voters) {
+        // nodes.conf is durable before the voter state file, so only an older copy of it can have a lower epoch.
+        if voters.highest_epoch() > self.current_epoch {
             self.discard_voter_state(&voters);
         } else {
-            self.current_epoch = self.current_epoch.max(voters.highest_epoch());
             self.voters = voters;
         }
         Ok(())
-    }
-
-    /// Returns true if `voters` has an epoch that nodes.conf has not reached. nodes.conf is durable first, so it must
-    /// have been replaced with an older copy: by an administrator, or by this node if the file was damaged.
-    fn is_restored_from_backup(&self, voters: &Voters) -> bool {
-        let was_damaged = self.no_vote_until.is_some();
-        !was_damaged && voters.highest_epoch() > self.current_epoch
     }
 
     /// Continues as if the file were lost. Its votes are for failovers that the restore has undone, and would deny the

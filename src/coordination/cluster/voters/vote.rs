@@ -371,8 +371,7 @@ impl Cluster {
         if is_forced {
             return None;
         }
-        let has_started = is_fresh(self.stall_detector.started) && !self.rule_disabled(Rule::VoteWaitsAfterStart);
-        if has_started || self.no_vote_until.is_some_and(|until| facts.now < until) {
+        if is_fresh(self.stall_detector.started) && !self.rule_disabled(Rule::VoteWaitsAfterStart) {
             return Some("this node has just started");
         }
         if self.config_changed_recently(facts) {

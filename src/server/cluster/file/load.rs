@@ -1,6 +1,7 @@
 //! Locking and loading nodes.conf and the voter state file at the start.
 //!
-//! Only a power failure leaves nodes.conf incomplete, and `backup` then has its last durable version.
+//! Only a power failure leaves nodes.conf incomplete, and `backup` then has its last durable version. That version
+//! records every vote that the node has sent, so the node may vote as after any other restart.
 //!
 //! Counterpart in C Redis: `clusterLockConfig`, `clusterLoadConfig`.
 
@@ -36,12 +37,18 @@ fn load_or_recover(
 ) -> Result<(Cluster, bool), String> {
     let (shown, settings) = (path.display(), settings(config));
     let (is_zeroed, is_terminated) = (text.contains(&0), text.ends_with(b"\n"));
+    let load_backup = || backup.and_then(|backup| Cluster::load(backup.as_bytes(), settings.clone(), seed, now).ok());
     let error = match Cluster::load(text, settings.clone(), seed, now) {
         Ok(mut core) if !is_zeroed || backup.is_none() => {
             // The variable shardId follows the epochs. An edit that only drops the final newline keeps it.
-            if !is_terminated && backup.is_some() && !String::from_utf8_lossy(text).contains(" shardId") {
-                log::warn!("The last line of {shown} is incomplete. This node does not vote for a while.");
-                core.suspend_voting(now);
+            if !is_terminated
+                && !String::from_utf8_lossy(text).contains(" shardId")
+                && let Some(durable) = load_backup()
+            {
+                log::warn!(
+                    "The last line of {shown} is incomplete. Using the epochs of its backup if they are higher."
+                );
+                core.raise_epochs_to(&durable);
             }
             return Ok((core, true));
         }
@@ -52,12 +59,9 @@ fn load_or_recover(
         Err(error) if !is_zeroed => error.to_string(),
         _ => "it contains zero bytes".to_owned(),
     };
-    let recovered = backup.and_then(|backup| Cluster::load(backup.as_bytes(), settings, seed, now).ok());
     let remedy = if text.is_empty() { " To start as a new node, remove the file instead of emptying it." } else { "" };
-    let mut core = recovered.ok_or_else(|| corruption(path, &format!("{error}.{remedy}")))?;
+    let core = load_backup().ok_or_else(|| corruption(path, &format!("{error}.{remedy}")))?;
     log::warn!("{shown} is damaged ({error}). Starting from the backup of its last durable version.{remedy}");
-    // The backup of an older release may lack this node's last vote. Suspend voting, so as not to vote twice in an epoch.
-    core.suspend_voting(now);
     Ok((core, false))
 }
 
