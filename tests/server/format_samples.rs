@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use crate::harness::{Client, Reply, Server, TempDir, bulk, wait_until};
-use crate::persistence::aof_history::Viewer;
+use crate::persistence::aof_history::{HISTORY, Viewer};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/formats");
 
@@ -118,8 +118,28 @@ fn snapshot_that_is_recorded_as_newer_supersedes_the_aof() {
         run(&mut server.client(), line);
     }
     record_data_files("superseded-aof", server.dir());
-    for sample in samples("superseded-aof") {
+    // A backup may consist of only the snapshot and the AOF directory.
+    fs::remove_file(server.dir().join("dump.rdb.origin")).unwrap();
+    record_data_files("superseded-aof-backup", server.dir());
+    for sample in ["superseded-aof", "superseded-aof-backup"].into_iter().flat_map(samples) {
         assert_eq!(run(&mut start_with_data_files(&sample, config).client(), "GET key"), bulk("new"), "{sample:?}");
+    }
+}
+
+#[test]
+fn aof_says_since_when_its_server_is_a_master() {
+    let recorded_time = |dir: &Path| {
+        let aof = fs::read_to_string(dir.join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
+        aof.lines().find_map(|line| line.strip_prefix("#MASTER:")).map(str::to_owned)
+    };
+    let server = Server::with_config(HISTORY);
+    run(&mut server.client(), "SET key value");
+    run(&mut server.client(), "SAVE");
+    wait_until("the annotation is written", || recorded_time(server.dir().path()).is_some());
+    record_data_files("aof-of-a-master", server.dir());
+    for sample in samples("aof-of-a-master") {
+        let since = start_with_data_files(&sample, HISTORY).client().info("aof_master_since");
+        assert_eq!(Some(since), recorded_time(&sample), "{sample:?}");
     }
 }
 
