@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 
 use crate::browser::Browser;
 use crate::harness::prerequisites::redis7_binary;
-use crate::harness::{Server, TempDir, binary, build_preload_library, poll_until, wait_until};
+use crate::harness::{Client, Server, TempDir, binary, build_preload_library, poll_until, wait_until};
 use crate::program::{RunningProcess, run, start};
 use crate::web::{get, port};
 
@@ -98,11 +98,21 @@ fn slow_command_is_named_with_its_key_and_client() {
     let server = Server::with_config("save \"\"\nslowlog-log-slower-than -1\n");
     let mut client = server.client();
     client.call(&["CLIENT", "SETNAME", "billing"]);
-    client.call(&["SADD", "text:a,b", &"k".repeat(400_000)]);
-    let words = format!("SSCAN on key text:a,b from 127.0.0.1:{} (billing) stalled", client.port());
-    check_everywhere(&server, "command", &words, || {
-        drop(client.call(&["SSCAN", "text:a,b", "0", "MATCH", &slow_pattern(0)]))
+    let scan = ["SSCAN", "text:a,b", "0", "MATCH", &slow_pattern(0)];
+    // The member grows until the scan is a long stall. With a fixed length, a debug build on a busy machine would take
+    // longer than redis-stat waits for a reply.
+    let cpu_seconds = |client: &mut Client| client.info("used_cpu_user").parse::<f64>().unwrap();
+    let is_slow = (12..24).any(|power| {
+        client.call(&["DEL", "text:a,b"]);
+        client.call(&["SADD", "text:a,b", &"k".repeat(1 << power)]);
+        let before = cpu_seconds(&mut client);
+        client.call(&scan);
+        cpu_seconds(&mut client) - before >= 0.15
     });
+    assert!(is_slow);
+    client.call(&["CONFIG", "RESETSTAT"]);
+    let words = format!("SSCAN on key text:a,b from 127.0.0.1:{} (billing) stalled", client.port());
+    check_everywhere(&server, "command", &words, || drop(client.call(&scan)));
 
     // Keys and clients are hidden from a user that may not read the slow log.
     client.call(&["ACL", "SETUSER", "watcher", "on", "nopass", "+info"]);
@@ -160,7 +170,7 @@ fn slow_expiry_is_named() {
     for number in 0..20 {
         subscriber.call(&["PSUBSCRIBE", &slow_pattern(number)]);
     }
-    check_terminal(server.port, "expiry", words, || drop(client.call(&["SET", &"k".repeat(8000), "v", "PX", "50"])));
+    check_terminal(server.port, "expiry", words, || drop(client.call(&["SET", &"k".repeat(4000), "v", "PX", "50"])));
     check_page(&server, "expiry", words);
 }
 
@@ -190,6 +200,9 @@ fn wait_for_the_cpu_is_named() {
     let rival = RunningProcess::new(Command::new("taskset").args(spin), b"");
     check_terminal(server.port, "cpu", "a wait for the CPU", || {});
     drop(rival);
+    // Other work could keep the server from answering the page. Only a privileged user may restore its priority.
+    assert!(Command::new("taskset").args(["-pc", &allowed, &pid]).output().unwrap().status.success());
+    Command::new("chrt").args(["--other", "-p", "0", &pid]).output().unwrap();
     check_page(&server, "cpu", "a wait for the CPU");
 }
 
