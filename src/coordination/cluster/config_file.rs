@@ -246,6 +246,14 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Raises the loaded epochs to those of `durable`, the last durable version of nodes.conf. A node whose file has lost
+    /// a part of these numbers could otherwise vote twice in one epoch.
+    pub fn raise_epochs_to(&mut self, durable: &Cluster) {
+        self.last_vote_epoch = self.last_vote_epoch.max(durable.last_vote_epoch);
+        self.current_epoch = self.current_epoch.max(durable.current_epoch);
+        (self.storage.durable_epoch, self.data.loaded_epoch) = (self.current_epoch, self.current_epoch);
+    }
+
     fn load_node(&mut self, line: &Line<'_>, now: Millis) -> Result<(), String> {
         let is_own = line.flags.has(Flags::MYSELF);
         if !is_own && self.nodes().find(line.id).is_some() {

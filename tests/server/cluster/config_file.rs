@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::fixtures::nodes::{Cluster, copy_of};
+use crate::fixtures::nodes::Cluster;
 use crate::harness::{Reply, Server, TempDir, binary, cluster_ports, status, wait_until};
 
 #[track_caller]
@@ -59,41 +59,25 @@ fn an_edit_while_the_node_is_stopped_is_applied_or_kept() {
     assert!(server.dir().read("nodes.conf").contains("0-10000"));
     assert!(!server.dir().join("nodes.conf.edited").exists());
 
-    // An editor may drop the final newline.
-    let server = restart(server, |text| text.replace("Epoch 0", "Epoch 77").trim_end().to_owned());
-    assert!(server.dir().read("nodes.conf").contains("currentEpoch 77 lastVoteEpoch 77 "));
-    assert!(!server.dir().join("nodes.conf.damaged").exists());
+    // An edit may lower the epochs, also if the editor drops the final newline. A truncation must not lower them.
+    let server = restart(server, |text| text.replace("Epoch 0", "Epoch 99"));
+    let server = restart(server, |text| text.replace("Epoch 99", "Epoch 77").trim_end().to_owned());
+    let has_epochs = |server: &Server| server.dir().read("nodes.conf").contains("currentEpoch 77 lastVoteEpoch 77 ");
+    assert!(has_epochs(&server));
+    let server = restart(server, |text| text.split("7 shardId").next().unwrap().to_owned());
+    assert!(has_epochs(&server));
+    let server = restart(server, |text| text.split("7 lastVoteEpoch").next().unwrap().to_owned());
+    assert!(has_epochs(&server));
+    assert!(server.log().contains("nodes.conf is incomplete"), "{}", server.log());
+    // Redis ends the line there too, so the rest of the file may be newer than the backup.
+    let server = restart(server, |text| text.replace("0-10000", "0-9999").split(" shardId").next().unwrap().to_owned());
+    assert!(server.dir().read("nodes.conf").contains("0-9999"));
 
     // Without a final newline, a nodes.conf with a typo looks truncated, so the node falls back to the file's previous
     // version.
     let server = restart(server, |text| text.replace("myself,master", "myself,mister").trim_end().to_owned());
     assert!(server.dir().read("nodes.conf.damaged").contains("mister"));
     assert!(server.log().contains("nodes.conf.damaged"), "{}", server.log());
-}
-
-#[test]
-fn a_truncation_of_the_last_line_loses_no_variable() {
-    let port = cluster_ports(1);
-    let mut server = start(TempDir::new(), port);
-    change(&server, &["ADDSLOTSRANGE", "0", "16383"]);
-    change(&server, &["SET-CONFIG-EPOCH", "77"]);
-    wait_until("the node has a key", || server.client().call(&["SET", "key", "1"]) == status("OK"));
-    let vars = |server: &Server| server.dir().read("nodes.conf").lines().last().unwrap().to_owned();
-    wait_until("nodes.conf records the key", || vars(&server).contains(" hadKeys 1"));
-    save(&server);
-    let (whole, expected) = (server.dir().read("nodes.conf"), vars(&server));
-    let files = copy_of(&server.into_dir());
-    // Each cut leaves a valid file.
-    let after = |text: &str| whole.find(text).unwrap() + text.len();
-    for length in [after("currentEpoch 7"), after("lastVoteEpoch 0"), after("shardId ") + 20, after("shardId ") + 40] {
-        let dir = copy_of(&files);
-        dir.write("nodes.conf", &whole[..length]);
-        server = start(dir, port);
-        assert_eq!(server.dir().read("nodes.conf.damaged"), whole[..length]);
-        assert_eq!(vars(&server).split(" hadKeys").next(), expected.split(" hadKeys").next());
-        assert!(server.log().contains("its last line is incomplete"), "{}", server.log());
-        server.stop();
-    }
 }
 
 #[test]

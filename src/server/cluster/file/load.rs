@@ -37,9 +37,21 @@ fn load_or_recover(
 ) -> Result<(Cluster, bool), String> {
     let (shown, settings) = (path.display(), settings(config));
     let (is_zeroed, is_terminated) = (text.contains(&0), text.ends_with(b"\n"));
+    let load_backup = || backup.and_then(|backup| Cluster::load(backup.as_bytes(), settings.clone(), seed, now).ok());
     let error = match Cluster::load(text, settings.clone(), seed, now) {
-        Ok(_) if backup.is_some_and(|backup| is_truncated(text, backup)) => "its last line is incomplete".to_owned(),
-        Ok(core) if !is_zeroed || backup.is_none() => return Ok((core, true)),
+        Ok(mut core) if !is_zeroed || backup.is_none() => {
+            // The variable shardId follows the epochs. An edit that only drops the final newline keeps it.
+            if !is_terminated
+                && !String::from_utf8_lossy(text).contains(" shardId")
+                && let Some(durable) = load_backup()
+            {
+                log::warn!(
+                    "The last line of {shown} is incomplete. Using the epochs of its backup if they are higher."
+                );
+                core.raise_epochs_to(&durable);
+            }
+            return Ok((core, true));
+        }
         // A syntax error is left for the administrator to fix.
         Err(error) if !is_zeroed && is_terminated && error.line > 0 => {
             return Err(corruption(path, &error.to_string()));
@@ -47,18 +59,10 @@ fn load_or_recover(
         Err(error) if !is_zeroed => error.to_string(),
         _ => "it contains zero bytes".to_owned(),
     };
-    let recovered = backup.and_then(|backup| Cluster::load(backup.as_bytes(), settings, seed, now).ok());
     let remedy = if text.is_empty() { " To start as a new node, remove the file instead of emptying it." } else { "" };
-    let core = recovered.ok_or_else(|| corruption(path, &format!("{error}.{remedy}")))?;
+    let core = load_backup().ok_or_else(|| corruption(path, &format!("{error}.{remedy}")))?;
     log::warn!("{shown} is damaged ({error}). Starting from the backup of its last durable version.{remedy}");
     Ok((core, false))
-}
-
-/// Returns true if `text` has lost more than its final newline, which an editor may drop. The `vars` line is the last
-/// one, so a whole file ends with the same variable and value as its `backup`.
-fn is_truncated(text: &[u8], backup: &str) -> bool {
-    let last_variable = backup.rmatch_indices(' ').nth(1).map_or(backup, |(at, _)| &backup[at..]);
-    !text.ends_with(b"\n") && !text.trim_ascii_end().ends_with(last_variable.trim_end().as_bytes())
 }
 
 fn corruption(path: &Path, error: &str) -> String {
