@@ -81,7 +81,9 @@ fn token_file_protects_metrics() {
     let port = port(&running);
     assert!(get(port, "/metrics", "").starts_with("HTTP/1.1 401 "));
     assert!(get(port, "/metrics", "Authorization: Bearer 0123456789abcdee\r\n").starts_with("HTTP/1.1 401 "));
-    assert!(get(port, "/metrics", "Authorization: Bearer 0123456789abcdef\r\n").contains("redis_up{"));
+    let metrics = || get(port, "/metrics", "Authorization: Bearer 0123456789abcdef\r\n");
+    assert!(metrics().starts_with("HTTP/1.1 200 "));
+    wait_until("the first sample", || metrics().contains("redis_up{"));
     assert!(get(port, "/", "").starts_with("HTTP/1.1 404 "), "there is no page without --server");
     assert!(!running.error().contains("0123456789abcdef"));
     dir.write("token", "short");
