@@ -251,7 +251,8 @@ impl Cluster {
     pub fn raise_epochs_to(&mut self, durable: &Cluster) {
         self.last_vote_epoch = self.last_vote_epoch.max(durable.last_vote_epoch);
         self.current_epoch = self.current_epoch.max(durable.current_epoch);
-        (self.storage.durable_epoch, self.data.loaded_epoch) = (self.current_epoch, self.current_epoch);
+        // `loaded_epoch` stays, because it shows whether the file was restored from before an election.
+        self.storage.durable_epoch = self.current_epoch;
     }
 
     fn load_node(&mut self, line: &Line<'_>, now: Millis) -> Result<(), String> {

@@ -155,3 +155,14 @@ fn slow_start_does_not_use_up_the_wait_for_a_replica() {
         assert_eq!(cluster.may_have_old_data(), waits, "after {elapsed} ms");
     }
 }
+
+#[test]
+fn epochs_of_the_backup_do_not_make_a_restored_file_look_recent() {
+    let with_epoch = |epoch: u64| {
+        let line = format!("{} 127.0.0.1:7000@17000 myself,master - 0 0 0 connected", ID[0]);
+        load(&format!("{line}\nvars currentEpoch {epoch} lastVoteEpoch {epoch}")).unwrap()
+    };
+    let mut restored = with_epoch(3);
+    restored.raise_epochs_to(&with_epoch(9));
+    assert_eq!((restored.current_epoch, restored.last_vote_epoch, restored.data.loaded_epoch), (9, 9, 3));
+}
