@@ -4,14 +4,20 @@
 //! zeroed. Each sync therefore also stores the text in the older backup. Two files need no rename between two fsyncs,
 //! so a sync takes the time of one.
 //!
-//! Invariant: the newer backup is not touched until the other one is durable.
+//! A process cannot tell which of the backups that it finds is durable. Its predecessor may have been killed during a
+//! sync, and a second fsync also succeeds if the first one has failed and the kernel has dropped the data. The first
+//! backup of a process therefore gets its name only after its fsync.
+//!
+//! Invariant: a backup is removed only after this process has made a newer one durable.
 //!
 //! Counterpart in C Redis: none.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, channel};
 
+use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::files::{self, with_suffix};
 use redstart_os::sys::fsync;
 
@@ -26,10 +32,12 @@ const UNNUMBERED: u64 = u64::MAX;
 pub(super) struct Backups {
     older: PathBuf,
     newer: PathBuf,
-    /// The number of the newer backup.
+    /// The highest number of a backup, apart from one that is being written.
     number: u64,
-    /// True if the older backup has been replaced since the last `on_durable`.
-    is_replaced: bool,
+    /// `None` once this process has made a backup durable. Until then, the channel closes when the latest attempt ends.
+    last_attempt: Option<Receiver<()>>,
+    /// True if a backup has been written since the last `on_durable`.
+    is_written: bool,
 }
 
 /// Returns the number of a backup and its text without that number, or `None` if the backup is missing or incomplete.
@@ -41,9 +49,13 @@ fn read(path: &Path) -> Option<(u64, String)> {
     }
 }
 
-/// Fsyncs a new backup, and empties it after a failure. The next start would otherwise take it for a durable one.
-pub(super) fn fsync(file: &File) -> io::Result<()> {
-    fsync::all(file).inspect_err(|_| _ = file.set_len(0))
+/// Writes a new file. An overwritten file could mix two versions after a power failure, whereas a new one is visibly
+/// incomplete.
+fn recreate(path: &Path, text: &str) -> io::Result<File> {
+    let _ = std::fs::remove_file(path);
+    let mut file = files::create_new(path, MODE)?;
+    file.write_all(text.as_bytes())?;
+    Ok(file)
 }
 
 impl Backups {
@@ -54,21 +66,15 @@ impl Backups {
             (read(&path), path)
         });
         found.sort();
+        let numbers = found.iter().filter_map(|(contents, _)| Some(contents.as_ref()?.0));
+        let number = numbers.filter(|number| *number != UNNUMBERED).max().unwrap_or(0);
         let [(_, older), (contents, newer)] = found;
-        let (number, text) = contents.unzip();
-        (Backups { older, newer, number: number.unwrap_or(0), is_replaced: false }, text)
-    }
-
-    pub fn newer_path(&self) -> &Path {
-        &self.newer
+        let backups = Backups { older, newer, number, last_attempt: Some(channel().1), is_written: false };
+        (backups, contents.map(|(_, text)| text))
     }
 
     pub fn exist(&self) -> bool {
         self.older.exists() || self.newer.exists()
-    }
-
-    pub fn are_numbered(&self) -> bool {
-        self.number != UNNUMBERED
     }
 
     pub fn remove(&mut self) {
@@ -79,26 +85,34 @@ impl Backups {
         }
     }
 
-    pub fn remove_older(&self) -> io::Result<()> {
-        std::fs::remove_file(&self.older)?;
-        files::fsync_dir(files::parent_dir(&self.older))
-    }
-
-    /// Replaces the older backup. The caller fsyncs the returned file and its directory, and then calls `on_durable`.
-    pub fn write(&mut self, text: &str) -> io::Result<File> {
-        // An overwritten file could mix two versions after a power failure, whereas a new one is visibly incomplete.
-        let _ = std::fs::remove_file(&self.older);
-        let mut file = files::create_new(&self.older, MODE)?;
-        file.write_all(format!("{}{NUMBER_VARIABLE}{}\n", text.trim_end(), self.number.wrapping_add(1)).as_bytes())?;
-        self.is_replaced = true;
-        Ok(file)
+    /// Begins to store `text` in a backup. The caller then begins to fsync the directory, and calls `on_durable` if both
+    /// have succeeded.
+    pub fn write(&mut self, text: &str) -> DiskTask {
+        let text = format!("{}{NUMBER_VARIABLE}{}\n", text.trim_end(), self.number + 1);
+        self.is_written = true;
+        let Some(last_attempt) = self.last_attempt.take() else {
+            let file = recreate(&self.older, &text);
+            return DiskTask::start(move || fsync::all(&file?));
+        };
+        let (path, (running, attempt)) = (self.newer.clone(), channel());
+        self.last_attempt = Some(attempt);
+        DiskTask::start(move || {
+            let _running = running;
+            // The attempt of an abandoned sync must not rename its older text over this one.
+            let _ = last_attempt.recv();
+            let temp = with_suffix(&path, ".tmp");
+            fsync::all(&recreate(&temp, &text)?)?;
+            files::rename_durable(&temp, &path)
+        })
     }
 
     pub fn on_durable(&mut self) {
-        debug_assert!(self.is_replaced, "the next write would replace the only durable backup");
-        self.is_replaced = false;
-        std::mem::swap(&mut self.older, &mut self.newer);
-        self.number = self.number.wrapping_add(1);
+        debug_assert!(self.is_written, "the next write would replace the only durable backup");
+        self.is_written = false;
+        if self.last_attempt.take().is_none() {
+            std::mem::swap(&mut self.older, &mut self.newer);
+        }
+        self.number += 1;
     }
 }
 
@@ -112,26 +126,32 @@ mod tests {
         std::fs::create_dir_all(&dir).unwrap();
         let path = dir.join("nodes.conf");
         let version = |epoch: u64| format!("node\nvars currentEpoch {epoch}\n");
-        Backups::find(&path).0.write(&version(1)).unwrap();
-        for epoch in 2..12 {
+        let store = |backups: &mut Backups, epoch: u64| {
+            backups.write(&version(epoch)).wait().unwrap();
+            backups.on_durable();
+            assert_eq!(read(&backups.newer), Some((epoch, version(epoch))));
+        };
+        for epoch in (1..12).step_by(2) {
             let (mut backups, text) = Backups::find(&path);
-            assert_eq!(text, Some(version(epoch - 1)));
-            backups.write(&version(epoch)).unwrap();
+            assert_eq!(text, (epoch > 1).then(|| version(epoch - 1)));
+            store(&mut backups, epoch);
+            backups.write(&version(epoch + 1)).wait().unwrap();
             let whole = std::fs::read(&backups.older).unwrap();
             for length in 0..whole.len() {
                 let mut zeroed = whole.clone();
                 zeroed[length] = 0;
                 for damaged in [&whole[..length], &zeroed] {
                     std::fs::write(&backups.older, damaged).unwrap();
-                    assert_eq!(Backups::find(&path).1, text);
+                    assert_eq!(Backups::find(&path).1, Some(version(epoch)));
                 }
             }
-            backups.write(&version(epoch)).unwrap();
-            backups.on_durable();
-            assert_eq!(read(backups.newer_path()), Some((epoch, version(epoch))));
+            store(&mut backups, epoch + 1);
         }
         std::fs::write(with_suffix(&path, ".before"), version(0)).unwrap();
-        assert_eq!(Backups::find(&path).1, Some(version(0)), "an older release has run last");
+        let (mut backups, text) = Backups::find(&path);
+        assert_eq!(text, Some(version(0)), "an older release has run last");
+        backups.write(&version(20)).wait().unwrap();
+        assert_eq!(Backups::find(&path).1, Some(version(20)));
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

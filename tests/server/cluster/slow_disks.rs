@@ -324,36 +324,46 @@ fn replica_acknowledges_nothing_until_its_group_file_is_durable() {
 
 /// After a failed fsync, a file stays readable and its next fsync succeeds, although the disk lacks its data.
 #[test]
-fn start_after_a_failed_fsync_keeps_the_last_durable_backup() {
+fn starts_after_an_unfinished_sync_keep_the_last_durable_backup() {
     let tools = TempDir::new();
     let Some(program) = server_with_controlled_fsync(&tools) else { return };
     let node = &mut Node::new(program);
     node.start();
     node.call_ok(&["CLUSTER", "ADDSLOTSRANGE", "0", "100"]);
     node.call_ok(&["CLUSTER", "SAVECONFIG"]);
-    node.dir().write("fail", "");
-    node.call(&["CLUSTER", "ADDSLOTS", "101"]);
-    wait_for_log(node, "Writing nodes.conf failed");
-    // Each retry has a complete backup until its fsync has failed.
-    let (mut failed, mut durable) = ("nodes.conf.before", "nodes.conf.before2");
-    wait_until("an empty backup", || {
-        std::mem::swap(&mut failed, &mut durable);
-        fs::metadata(node.dir().join(failed)).is_ok_and(|file| file.len() == 0)
+    node.dir().write("hang", "");
+    node.call_ok(&["CLUSTER", "ADDSLOTS", "101"]);
+    let (mut unsynced, mut durable) = ("nodes.conf.before", "nodes.conf.before2");
+    wait_until("a backup whose fsync hangs", || {
+        std::mem::swap(&mut unsynced, &mut durable);
+        node.dir().read(unsynced).contains(" 0-101\n")
     });
     node.kill();
-    node.dir().write(failed, "");
+    repair(node, "hang");
     let text = node.dir().read(durable);
     assert!(text.contains(" 0-100\n"), "{text}");
-    // Once a new backup is durable, the next sync may replace the old one. All other fsyncs succeed again.
-    let fault = format!("{failed}.fail");
-    node.dir().write(&fault, "");
-    repair(node, "fail");
-    node.dir().write("nodes.conf", &node.dir().read("nodes.conf").replace(" 0-101\n", " 0-102\n"));
+
+    node.dir().write("fail", "");
     node.start();
+    assert!(node.call(&["CLUSTER", "SAVECONFIG"]).text().starts_with("ERR"));
+    node.kill();
     assert_eq!(node.dir().read(durable), text);
-    repair(node, &fault);
-    node.call_ok(&["CLUSTER", "SAVECONFIG"]);
-    wait_until("a new backup", || node.dir().read(failed).contains(" 0-102\n"));
+
+    // Only the fsyncs of new backups still fail.
+    let faults = [unsynced, durable].map(|name| format!("{name}.tmp.fail"));
+    faults.iter().for_each(|fault| _ = node.dir().write(fault, ""));
+    repair(node, "fail");
+    node.start();
+    node.call_ok(&["CLUSTER", "ADDSLOTS", "102"]);
+    assert!(node.call(&["CLUSTER", "SAVECONFIG"]).text().starts_with("ERR"));
+    assert_eq!(node.dir().read(durable), text);
+
+    // The second durable backup replaces the old one.
+    faults.iter().for_each(|fault| repair(node, fault));
+    for name in [unsynced, durable] {
+        node.call_ok(&["CLUSTER", "SAVECONFIG"]);
+        wait_until("a new backup", || node.dir().read(name).contains(" 0-102\n"));
+    }
 }
 
 /// Reports ext4 while the node's directory has the file `ext4`, and XFS otherwise. `fallocate` creates the file

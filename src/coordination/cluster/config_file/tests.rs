@@ -165,4 +165,5 @@ fn epochs_of_the_backup_do_not_make_a_restored_file_look_recent() {
     let mut restored = with_epoch(3);
     restored.raise_epochs_to(&with_epoch(9));
     assert_eq!((restored.current_epoch, restored.last_vote_epoch, restored.data.loaded_epoch), (9, 9, 3));
+    assert_eq!(restored.storage.durable_epoch, 9);
 }

@@ -1,7 +1,8 @@
 //! Locking and loading nodes.conf and the voter state file at the start.
 //!
 //! Only a power failure leaves nodes.conf incomplete, and `backup` then has its last durable version. That version
-//! records every vote that the node has sent, so the node may vote as after any other restart.
+//! records every vote that the node has sent, so the node may vote as after any other restart. Only a backup that Redis
+//! or Redstart 0.5.0 has left may lack a vote.
 //!
 //! Counterpart in C Redis: `clusterLockConfig`, `clusterLoadConfig`.
 
@@ -15,12 +16,10 @@ use redstart_base::millis::Millis;
 use redstart_base::rng::Rng;
 use redstart_coordination::cluster::voters::VoterFileError;
 use redstart_coordination::cluster::{Cluster, Facts, SlotSet};
-use redstart_os::sys::disk_task::DiskTask;
 use redstart_os::sys::file_lock::{FlockGuard, LockMode};
 use redstart_store::config::Config;
 
 use super::edits::keep_copy;
-use super::sync::begin_fsyncs;
 use super::{ConfigFile, Version, voters_path};
 use crate::cluster::backup::Backups;
 use crate::cluster::settings;
@@ -141,12 +140,10 @@ impl ConfigFile {
             (core, is_good)
         };
         let votes = load_voter_file(&path, &mut core);
-        let has_current_backup =
-            is_good && backups.are_numbered() && backup.is_some_and(|backup| backup.as_bytes() == text);
         let contents = Some(text);
         let added_slots = SlotSet::default();
         let mut file = ConfigFile { path, lock, backups, votes, unsynced: None, sync: None, contents, added_slots };
-        if let Err(error) = file.store_loaded_state(&core, facts, is_good, has_current_backup) {
+        if let Err(error) = file.store_loaded_state(&core, facts, is_good) {
             log::warn!("Can't write {} or its voter state file: {}", file.path.display(), reason(&error));
         }
         Ok((file, core))
@@ -154,29 +151,14 @@ impl ConfigFile {
 
     /// Makes the loaded state durable in nodes.conf and in a backup, because the previous process may have been killed
     /// during a sync. `is_good` is true if nodes.conf holds that state.
-    fn store_loaded_state(
-        &mut self,
-        core: &Cluster,
-        facts: &Facts,
-        is_good: bool,
-        has_current_backup: bool,
-    ) -> io::Result<()> {
+    fn store_loaded_state(&mut self, core: &Cluster, facts: &Facts, is_good: bool) -> io::Result<()> {
         if !is_good {
             self.replace(core, facts, true)?;
         }
-        // The newer backup may be the only durable version. An fsync of nodes.conf proves nothing, because it also
-        // succeeds if an earlier one has failed and the kernel has dropped the data.
-        let newer = File::open(self.backups.newer_path()).ok().map(Ok);
-        DiskTask::wait_for_all(begin_fsyncs(&self.path, newer.into_iter().chain([File::open(&self.path)])))?;
-        if has_current_backup && self.votes.is_some() {
-            return Ok(());
-        }
-        let was_numbered = self.backups.are_numbered();
         self.unsynced = Some(Version { file: File::open(&self.path)?, text: core.config_text(facts) });
         // A new voter stores its incarnation number now, or it would be another voter after its next start.
         self.begin_sync(Some(self.votes.clone().unwrap_or_else(|| core.voters_text())));
-        self.finish_sync()?;
-        if was_numbered { Ok(()) } else { self.backups.remove_older() }
+        self.finish_sync()
     }
 
     /// Checks that the node could start from its nodes.conf. A missing file is not an error.

@@ -13,7 +13,6 @@ use redstart_os::sys::files::{self, Replacement};
 use redstart_os::sys::fsync;
 
 use super::{ConfigFile, MODE, Version, voters_path};
-use crate::cluster::backup;
 
 pub(super) struct RunningSync {
     tasks: Vec<DiskTask>,
@@ -38,7 +37,7 @@ impl ConfigFile {
         // The backup must exist before the fsync of its directory begins.
         let backup = self.backups.write(&text);
         let mut tasks = begin_fsyncs(&self.path, [Ok(file)]);
-        tasks.push(DiskTask::start(move || backup::fsync(&backup?)));
+        tasks.push(backup);
         let Some(votes) = votes.filter(|votes| self.votes.as_ref() != Some(votes)) else {
             self.sync = Some(RunningSync { tasks, replaces_votes: false });
             return;
