@@ -398,7 +398,7 @@ clean() {
             "$folder"/{appendonlydir.appendonly.aof,dump.rdb}.{presync,kept}-*
         rm -f "$folder"/redis.{conf,conf.new,log,pid} "$folder"/nodes.conf{,.before,.before2,.voters,.position,.key} \
             "$folder"/nodes.conf.tmp-* "$folder"/dump.rdb{,.shutdown,.origin} "$folder"/.dump.rdb.lock "$folder"/temp-*.rdb \
-            "$folder"/ack-group-*
+            "$folder"/ack-group-* "$folder"/nodes.conf.*.tmp
         rmdir "$folder" 2>/dev/null || echo "kept   $folder: it holds files that do not belong to this cluster"
     done
     rm "$dir/cluster"

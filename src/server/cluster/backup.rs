@@ -8,7 +8,7 @@
 //! sync, and a second fsync also succeeds if the first one has failed and the kernel has dropped the data. The first
 //! backup of a process therefore gets its name only after its fsync.
 //!
-//! Invariant: a backup is removed only after this process has made a newer one durable.
+//! Invariant: a node removes one of its backups only after this process has made a newer one durable.
 //!
 //! Counterpart in C Redis: none.
 
@@ -152,6 +152,18 @@ mod tests {
         assert_eq!(text, Some(version(0)), "an older release has run last");
         backups.write(&version(20)).wait().unwrap();
         assert_eq!(Backups::find(&path).1, Some(version(20)));
+        std::fs::remove_dir_all(dir).unwrap();
+    }
+
+    #[test]
+    fn overlapping_first_attempts_end_in_their_order() {
+        let dir = std::env::temp_dir().join(format!("redstart-backup-attempts-{}", std::process::id()));
+        std::fs::create_dir_all(&dir).unwrap();
+        let path = dir.join("nodes.conf");
+        let (mut backups, _) = Backups::find(&path);
+        let attempts = (1..=20).map(|epoch| backups.write(&format!("node\nvars currentEpoch {epoch}\n"))).collect();
+        DiskTask::wait_for_all(attempts).unwrap();
+        assert_eq!(Backups::find(&path).1.unwrap(), "node\nvars currentEpoch 20\n");
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -366,6 +366,23 @@ fn starts_after_an_unfinished_sync_keep_the_last_durable_backup() {
     }
 }
 
+#[test]
+fn backup_whose_fsync_fails_does_not_count_as_durable() {
+    let tools = TempDir::new();
+    let Some(program) = server_with_controlled_fsync(&tools) else { return };
+    let node = &mut Node::new(program);
+    node.start();
+    node.call_ok(&["CLUSTER", "ADDSLOTS", "0"]);
+    node.call_ok(&["CLUSTER", "SAVECONFIG"]);
+    let backups = ["nodes.conf.before", "nodes.conf.before2"];
+    backups.iter().for_each(|name| _ = node.dir().write(&format!("{name}.fail"), ""));
+    node.call_ok(&["CLUSTER", "ADDSLOTS", "1"]);
+    for _ in 0..2 {
+        assert!(node.call(&["CLUSTER", "SAVECONFIG"]).text().starts_with("ERR"));
+    }
+    assert!(backups.iter().any(|name| node.dir().read(name).contains("connected 0\n")));
+}
+
 /// Reports ext4 while the node's directory has the file `ext4`, and XFS otherwise. `fallocate` creates the file
 /// `allocated`. An fsync that finds the file `hang` creates `hanging`, and waits.
 const MARKED_ALLOCATIONS: &str = r#"#include <fcntl.h>

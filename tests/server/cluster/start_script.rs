@@ -132,7 +132,9 @@ fn start_cluster_script_supports_start_status_stop_and_clean() {
     for name in ["appendonlydir.appendonly.aof.history", "appendonlydir.appendonly.aof.presync-1-1-1"] {
         fs::create_dir(cluster.dir.join(&cluster.file(cluster.first, name))).unwrap();
     }
-    cluster.dir.write(&cluster.file(cluster.first, "dump.rdb.presync-1-1-1"), "");
+    for name in ["dump.rdb.presync-1-1-1", "nodes.conf.before2.tmp"] {
+        cluster.dir.write(&cluster.file(cluster.first, name), "");
+    }
     let kept = cluster.dir.write(&cluster.file(last, "mine"), "");
     assert!(cluster.assert_succeeds(&["clean"], "").contains("kept"));
     let left: Vec<_> = fs::read_dir(cluster.dir.join("a cluster")).unwrap().collect();

@@ -1,8 +1,8 @@
 //! Locking and loading nodes.conf and the voter state file at the start.
 //!
 //! Only a power failure leaves nodes.conf incomplete, and `backup` then has its last durable version. That version
-//! records every vote that the node has sent, so the node may vote as after any other restart. Only a backup that Redis
-//! or Redstart 0.5.0 has left may lack a vote.
+//! records every vote that the node has sent, so the node may vote as after any other restart. The backup may lack
+//! a vote only if Redis or a release before 0.6.0 ran last.
 //!
 //! Counterpart in C Redis: `clusterLockConfig`, `clusterLoadConfig`.
 
