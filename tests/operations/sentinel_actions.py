@@ -14,7 +14,8 @@ from .nodes import Fault, Node
 from .outages import Outage
 from .sentinel import Comeback, Group
 from .sentinel_config import MASTER_NAME, QUORUM
-from .sentinel_view import entries
+from .sentinel_view import entries, info
+from .waiting import Stuck
 
 # The member that stays off after a power cut until the others serve, each together with a sentinel.
 Absent = Literal["none", "master", "replica"]
@@ -183,6 +184,20 @@ def roll_machines(group: Group, order: list[int], comeback: Comeback, reboot: bo
         group.load.await_service()
 
 
+def _has_started_without_data(replica: Node) -> bool:
+    """An empty snapshot with a replication offset counts as data, because the master was empty at that offset."""
+    return replica.query_when_loaded("DBSIZE") == 0 and int(info(replica)["slave_repl_offset"]) <= 1
+
+
+def _promote_empty_replica(group: Group) -> None:
+    """The master may return with its keys, so only an administrator may replace it with an empty replica."""
+    group.hold(must_serve=False)
+    for replica in group.replicas:
+        if info(replica)["role"] == "master":
+            raise Stuck(f"the sentinels have promoted {replica}, which is empty")
+    group.command_failover(group.running_sentinels[0])
+
+
 def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, comeback: Comeback) -> None:
     """Everything goes down. `order` is that of the starts, as indices into the servers followed by the sentinels."""
     old, nodes = group.master, group.servers + group.sentinels
@@ -206,6 +221,8 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
             group.bring_back(nodes[index], comeback)
     group.load.phase("start", Outage.FAILOVER if absent == "master" else Outage.RESTART, outage_accepted=fenced)
     if absent == "master":
+        if all(map(_has_started_without_data, group.replicas)):
+            _promote_empty_replica(group)
         group.await_successor(old)
     if must_serve:
         group.load.await_service()
