@@ -8,7 +8,7 @@
 //! sync, and a second fsync also succeeds if the first one has failed and the kernel has dropped the data. The first
 //! backup of a process therefore gets its name only after its fsync.
 //!
-//! Invariant: a node removes one of its backups only after this process has made a newer one durable.
+//! Invariant: a node's last durable backup is removed only after this process has made a newer one durable.
 //!
 //! Counterpart in C Redis: none.
 
