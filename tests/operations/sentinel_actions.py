@@ -112,16 +112,21 @@ def lose_master(group: Group, fault: Fault, sentinels: list[int], asked: int | N
     _replace_master(group, old, lost, comeback)
 
 
-def restart_master(group: Group, fault: Fault, comeback: Comeback) -> None:
+def restart_master(group: Group, fault: Fault, comeback: Comeback, can_elect: bool) -> None:
     """The master is back before the sentinels count it as down."""
-    if _yields_to_replica(group, fault, wiped=comeback.wiped):
+    old, yields = group.master, _yields_to_replica(group, fault, wiped=comeback.wiped)
+    if yields:
         group.load.phase("restart", Outage.FAILOVER)
         group.checkpoint()
     else:
         group.load.phase("restart", Outage.RESTART)
         prepare_restart(group, fault, wiped=comeback.wiped)
-    group.master.interrupt(fault)
-    group.bring_back(group.master, comeback)
+    old.interrupt(fault)
+    group.bring_back(old, comeback)
+    if yields and not can_elect:
+        # Without a majority of the sentinels, only an administrator can replace the master.
+        group.command_failover(group.sentinels[0])
+        group.await_successor(old)
 
 
 def restart_promoted_master(group: Group, fault: Fault, wiped: bool) -> None:
