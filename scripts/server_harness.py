@@ -170,7 +170,10 @@ def free_port() -> int:
             # An abstract socket name is exclusive within the network namespace, and ends with the process.
             reservation.bind(f"\0redstart-port-{port}")
             for number in (port, port + BUS_PORT_OFFSET):
-                socket.create_server((HOST, number)).close()
+                # The probe does not listen, because a child that another thread forks would keep it open until its exec.
+                with socket.socket() as probe:
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    probe.bind((HOST, number))
         except OSError:
             reservation.close()
         else:
