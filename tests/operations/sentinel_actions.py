@@ -6,12 +6,13 @@ Members are addressed by index: server 0 is the current master. A machine is a s
 """
 
 import math
+import time
 from collections.abc import Sequence
 from typing import Literal
 
 from .guarantees import Row
 from .nodes import Fault, Node
-from .outages import Outage
+from .outages import Outage, sentinel_limits
 from .sentinel import Comeback, Group
 from .sentinel_config import MASTER_NAME, QUORUM
 from .sentinel_view import entries, info
@@ -112,7 +113,7 @@ def lose_master(group: Group, fault: Fault, sentinels: list[int], asked: int | N
     _replace_master(group, old, lost, comeback)
 
 
-def restart_master(group: Group, fault: Fault, comeback: Comeback, can_elect: bool) -> None:
+def restart_master(group: Group, fault: Fault, comeback: Comeback) -> None:
     """The master is back before the sentinels count it as down."""
     old, yields = group.master, _yields_to_replica(group, fault, wiped=comeback.wiped)
     if yields:
@@ -121,10 +122,11 @@ def restart_master(group: Group, fault: Fault, comeback: Comeback, can_elect: bo
     else:
         group.load.phase("restart", Outage.RESTART)
         prepare_restart(group, fault, wiped=comeback.wiped)
+    can_elect = group.tolerates_loss_of(old)
     old.interrupt(fault)
     group.bring_back(old, comeback)
     if yields and not can_elect:
-        # Without a majority of the sentinels, only an administrator can replace the master.
+        # The master would otherwise wait longer than `repl-timeout` before it copies the data back.
         group.command_failover(group.sentinels[0])
         group.await_successor(old)
 
@@ -196,10 +198,12 @@ def _has_started_without_data(replica: Node) -> bool:
 
 def _promote_empty_replica(group: Group) -> None:
     """The master may return with its keys, so only an administrator may replace it with an empty replica."""
-    group.hold(must_serve=False)
+    group.load.phase("no eligible replica", outage_accepted=True)
+    time.sleep(sentinel_limits(group.settings.down_after)[Outage.FAILOVER] + 1)
     for replica in group.replicas:
         if info(replica)["role"] == "master":
             raise Stuck(f"the sentinels have promoted {replica}, which is empty")
+    group.load.phase("forced failover", Outage.RESTART)
     group.command_failover(group.running_sentinels[0])
 
 
@@ -226,7 +230,8 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
             group.bring_back(nodes[index], comeback)
     group.load.phase("start", Outage.FAILOVER if absent == "master" else Outage.RESTART, outage_accepted=fenced)
     if absent == "master":
-        if all(map(_has_started_without_data, group.replicas)):
+        release = group.fleet.releases[group.sentinels[0].programs]
+        if release.excludes_empty_replicas and all(map(_has_started_without_data, group.replicas)):
             _promote_empty_replica(group)
         group.await_successor(old)
     if must_serve:

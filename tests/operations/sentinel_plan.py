@@ -162,8 +162,7 @@ class Planner:
 
     def _restart_master(self) -> None:
         fault, comeback = self._rng.choice(EXITS), self._rng.choice((UNCHANGED, UNCHANGED, *GENERATED))
-        play = actions.restart_master
-        self._append("restart master", (0, 1), play, fault=fault, comeback=comeback, can_elect=self._can_elect(0))
+        self._append("restart master", (0, 1), actions.restart_master, fault=fault, comeback=comeback)
 
     def _restart_promoted_master(self) -> None:
         # With the default periods, Redis notices the role so late that it may find all replicas too old.
