@@ -33,7 +33,7 @@ def prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None:
 def _yields_to_replica(group: Group, fault: Fault, *, wiped: bool) -> bool:
     """Returns true if the master will find that its running replicas have newer data."""
     fleet = group.fleet
-    is_supported = fleet.is_redstart and all(node.programs == fleet.programs for node in group.servers)
+    is_supported = all(fleet.releases[node.programs].yields_to_replicas for node in group.servers)
     is_behind = wiped or (fault == "kill" and not group.settings.keeps_data(fault))
     return is_supported and is_behind and bool(group.replicas) and not fleet.features.acks
 
