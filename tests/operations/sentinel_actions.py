@@ -33,7 +33,7 @@ def prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None:
 def _yields_to_replica(group: Group, fault: Fault, *, wiped: bool) -> bool:
     """Returns true if the master will find that its running replicas have newer data."""
     fleet = group.fleet
-    is_supported = all(fleet.releases[node.programs].yields_to_replicas for node in group.servers)
+    is_supported = all(fleet.releases[node.programs].prefers_newer_data for node in group.servers)
     is_behind = wiped or (fault == "kill" and not group.settings.keeps_data(fault))
     return is_supported and is_behind and bool(group.replicas) and not fleet.features.acks
 
@@ -231,7 +231,7 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
     group.load.phase("start", Outage.FAILOVER if absent == "master" else Outage.RESTART, outage_accepted=fenced)
     if absent == "master":
         release = group.fleet.releases[group.sentinels[0].programs]
-        if release.excludes_empty_replicas and all(map(_has_started_without_data, group.replicas)):
+        if release.prefers_newer_data and all(map(_has_started_without_data, group.replicas)):
             _promote_empty_replica(group)
         group.await_successor(old)
     if must_serve:
