@@ -22,6 +22,6 @@ def inspect(programs: Path) -> Release:
     version = subprocess.check_output([server, "--version"], text=True).lower()
     is_redstart = "redstart" in version
     prefers_newer_data = is_redstart and not re.search(r"redstart-0\.[0-7]\.", version)
-    # The version cannot tell, because a development build has the number of the last release.
+    # Only the code shows this feature, because a development build has the number of the last release.
     has_cluster_secret = is_redstart and b"cluster-secret" in server.read_bytes()
     return Release(is_redstart, has_cluster_secret, prefers_newer_data, production_conf.directives(server))
