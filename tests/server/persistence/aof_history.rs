@@ -52,6 +52,9 @@ impl TestClock {
 
     /// Sets the time, and waits until the servers of `clients` have read it.
     pub fn set(&self, time: u64, clients: impl IntoIterator<Item = Client>) {
+        // A replica must first log the writes that it has read, or they would get the new time.
+        let mut clients = Vec::from_iter(clients);
+        clients.iter_mut().for_each(|client| _ = client.call(&["PING"]));
         let file = File::open(self.dir.join("clock")).unwrap();
         file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(time)).unwrap();
         for mut client in clients {

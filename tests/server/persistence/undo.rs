@@ -75,8 +75,6 @@ impl Incident {
     }
 
     fn send_at(&self, second: u64, commands: &str) {
-        // A replica must first log the writes that it has read, or they would get the new time.
-        self.server.client().call(&["PING"]);
         self.clock.set(START + second, [self.server.client()]);
         send(self.server.client(), commands);
     }
