@@ -23,7 +23,7 @@ def upgrade_node(cluster: Cluster, choice: int, *, hand_over: bool) -> None:
         masters = [shard.master for shard in cluster.shards]
         old = [node for node in old if node not in masters] or old
     node = old[choice % len(old)]
-    # A bus that has closed after the upgrade would refuse a new node of the old release.
+    # An administrator who has begun an upgrade adds only nodes of the new release.
     node.programs = cluster.programs_of_new_nodes = cluster.fleet.programs
     restart_gracefully(cluster, node, hand_over=hand_over)
 

@@ -79,8 +79,8 @@ class Experiment:
         self._move = intervention if isinstance(intervention, SlotMove) else None
         self._shards = [list(nodes) for nodes in deployment.shards_of_servers()]
         self._began = time.monotonic()
-        # The sentinels of an earlier release promise less.
-        self._sentinels = [it for it in self.nodes if it.is_sentinel and it.programs == self._fleet.programs]
+        # A Redis sentinel promotes a replica without a handover. A run on Redis alone is meant to show that loss.
+        self._sentinels = [it for it in self.nodes if it.is_sentinel and (it.is_redstart or not self._fleet.is_redstart)]
         # A slot that moves must not get a journal.
         clients = sorted(deployment.new_clients(), key=lambda it: bool(self._move and self._move.prefix == it.prefix))
         # The journal of an earlier episode may come back with an old snapshot, so each has a name of its own.

@@ -286,7 +286,7 @@ def plan(
         commands.append("SENTINEL RESET")
     promise = Promise(durability, is_cluster, bool(features.acks), base.timeout, base.failover_timeout, base.has_fencing)
     settings = episode.Settings(
-        replace(promise, is_mixed=bool(old_programs)),
+        promise,
         kinds=[kind for kind in Kind if kind not in excluded],
         commands=commands,
         upgrades=bool(old_programs),

@@ -159,7 +159,7 @@ class Injector:
         self._reap(node, Kind.STOP if status == 0 else Kind.KILL)
 
     def _reap(self, node: Node, kind: Kind, *, reveals_failed_fsync: bool = False) -> None:
-        self.history.exits.append(Exit(node, kind, time.monotonic(), reveals_failed_fsync, self._fleet.with_old_release()))
+        self.history.exits.append(Exit(node, kind, time.monotonic(), reveals_failed_fsync))
         node.reap()
 
     def _explain_exit(self, node: Node, status: int) -> None:

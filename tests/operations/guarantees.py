@@ -38,7 +38,6 @@ class Row(Enum):
 
     CLUSTER_MASTER_FAILS = (Reason.UNAVOIDABLE, "A master fails with writes that the promoted replica lacks")
     CLUSTER_MASTER_CUT_OFF = (Reason.UNAVOIDABLE, "A master is cut off by the network and replaced")
-    CLUSTER_MIXED_ELECTION = (Reason.UNAVOIDABLE, "An elected replica crashes or is cut off before it announces itself")
     CLUSTER_FORCED_FAILOVER = (Reason.ASKED_FOR, "You run `CLUSTER FAILOVER FORCE` or `TAKEOVER`")
     CLUSTER_HIDDEN_FAILOVER = (Reason.THREE_FAILURES, "Only the masters vote, and a third master has failed over")
     CLUSTER_FORGOTTEN_PROMOTION = (Reason.THREE_FAILURES, "The winner of an election crashes before it has stored its role")

@@ -103,8 +103,6 @@ class Exit:
     time: float
     # The power cut has removed bytes from the AOF that a failed fsync had dropped.
     reveals_failed_fsync: bool = False
-    # The servers that ran the previous release at that time.
-    old_servers: Sequence[Node] = ()
 
 
 class Vote(NamedTuple):

@@ -291,8 +291,6 @@ class Loss:
         if is_promoted_later:
             return self._why_promoted_without(node, last_as_replica, first_as_master)
         if self._promise.is_cluster:
-            if self._promise.is_mixed and self._could_not_announce_itself(node, last_as_replica, first_as_master):
-                return Row.CLUSTER_MIXED_ELECTION
             return Row.CLUSTER_HIDDEN_FAILOVER if self._may_have_missed_a_failover() else None
         if self._is_fenced():
             return None
@@ -345,7 +343,7 @@ class Loss:
         the sentinels or the voters. They must then wait for the master."""
         history = self._history
         endings = history.exits_of(master, self._time, last_as_replica)
-        if self._promise.is_mixed or [it.kind for it in endings] != [Kind.STOP]:
+        if [it.kind for it in endings] != [Kind.STOP]:
             return False
         start = endings[0].time - self._promise.timeout
         if any(start <= time <= first_as_master for time in history.requested_failovers):
@@ -359,26 +357,6 @@ class Loss:
             return all(node in self._shard.nodes for node in ends) and (bool(fault.peers) or master not in ends)
 
         return all(concerns_only_the_shard(it) for it in history.faults if it.may_disturb(start, first_as_master))
-
-    def _could_not_announce_itself(self, winner: Node, last_as_replica: float, first_as_master: float) -> bool:
-        """Returns true if one fault has cut off the winner of an election from its promotion until the write. A winner
-        that has acknowledged a mark was known to the other nodes."""
-        marks = (mark for mark in self._shard.marks if last_as_replica < mark.acknowledged < self._time)
-        if len(self._other_shards) < 2 or any(mark.server is winner for mark in marks):
-            return False
-        faults = (it for it in self._history.faults if it.overlaps(last_as_replica, first_as_master))
-        return any(self._cuts_off(fault, winner) and fault.may_disturb(self._time, self._time) for fault in faults)
-
-    def _cuts_off(self, fault: Fault, node: Node) -> bool:
-        """Returns true if the fault keeps the node's messages from all other nodes."""
-        if fault.kind in (*EXIT_KINDS, Kind.PAUSE):
-            return node in fault.nodes
-        # A node closes a connection whose round trip takes longer than the timeout.
-        is_long_delay = fault.kind is Kind.DELAY and 2 * fault.seconds > self._promise.timeout
-        if not is_long_delay and fault.kind not in PARTITION_KINDS:
-            return False
-        others = (other for shard in (self._shard, *self._other_shards) for other in shard.nodes if other is not node)
-        return all((node.machine, other.machine) in fault.links() for other in others)
 
     def _may_have_missed_a_failover(self) -> bool:
         """With three masters or more, two sides of a partition can each count a majority if they know different ones."""
@@ -447,6 +425,4 @@ class Loss:
             return False
         others = (node for node in self._shard.nodes if node is not ending.node)
         running = (node for node in others if not self._history.exits_of(node, self._time, end))
-        # Outside a cluster, the previous release neither marks its snapshots nor tells a master that it has newer data.
-        old = () if self._promise.is_cluster else ending.old_servers
-        return ending.node not in old and any(self._held_since(node) < returned for node in running if node not in old)
+        return any(self._held_since(node) < returned for node in running)

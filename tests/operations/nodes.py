@@ -126,7 +126,7 @@ class Node:
     def uses_cluster_secret(self) -> bool:
         features = self._fleet.features
         is_wanted = features.production_conf and features.cluster_secret and not self.is_sentinel
-        return is_wanted and self._fleet.releases[self.programs].has_cluster_secret
+        return is_wanted and self.is_redstart
 
     def write_config(self, directives: list[str]) -> None:
         """Writes a new configuration file with these directives and those of the seed's features."""
@@ -415,9 +415,6 @@ class Fleet:
 
     def running(self) -> list[Node]:
         return [node for node in self._nodes if node.running]
-
-    def with_old_release(self) -> list[Node]:
-        return [node for node in self._nodes if node.programs != self.programs]
 
     def node_at(self, address: Address) -> Node | None:
         return next((node for node in self._nodes if node.address == address), None)

@@ -32,8 +32,6 @@ class Promise:
     # The master holds a lease of sentinels with `lease yes`.
     has_fencing: bool = False
     sentinels: int = 3
-    # Some servers may run an earlier release.
-    is_mixed: bool = False
 
 
 def broken_promises(promise: Promise, history: History, shards: Sequence[ShardLedger]) -> Iterator[str]:

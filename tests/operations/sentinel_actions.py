@@ -32,10 +32,9 @@ def prepare_restart(group: Group, fault: Fault, *, wiped: bool = False) -> None:
 
 def _yields_to_replica(group: Group, fault: Fault, *, wiped: bool) -> bool:
     """Returns true if the master will find that its running replicas have newer data."""
-    fleet = group.fleet
-    is_supported = all(fleet.releases[node.programs].prefers_newer_data for node in group.servers)
+    is_supported = all(node.is_redstart for node in group.servers)
     is_behind = wiped or (fault == "kill" and not group.settings.keeps_data(fault))
-    return is_supported and is_behind and bool(group.replicas) and not fleet.features.acks
+    return is_supported and is_behind and bool(group.replicas) and not group.fleet.features.acks
 
 
 def _known(group: Group, kind: str) -> int:
@@ -230,8 +229,7 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
             group.bring_back(nodes[index], comeback)
     group.load.phase("start", Outage.FAILOVER if absent == "master" else Outage.RESTART, outage_accepted=fenced)
     if absent == "master":
-        release = group.fleet.releases[group.sentinels[0].programs]
-        if release.prefers_newer_data and all(map(_has_started_without_data, group.replicas)):
+        if group.sentinels[0].is_redstart and all(map(_has_started_without_data, group.replicas)):
             _promote_empty_replica(group)
         group.await_successor(old)
     if must_serve:

@@ -110,13 +110,12 @@ class TargetedEpisode(Episode):
             self._await_successor(replicas)
 
     def cut_off_holder_of_the_default_lease(self, master: Node, replicas: Sequence[Node]) -> None:
-        """The sentinels have no `lease` line. An earlier release then grants none, and promises nothing."""
-        has_lease = "lease_protocol" in master.fields("INFO", "replication")
-        if has_lease:
+        """The sentinels have no `lease` line. Redis has no lease, and promises nothing."""
+        if master.is_redstart:
             lease = partial(master.fields, "INFO", "replication")
             require(self._deployment.limit, lambda: None if lease().get("sentinel_lease") == "held" else f"{master} has no lease")
         partition = self._cut_off(master)
-        self._injector.history.partitions_of_lease_holders += [partition] * has_lease
+        self._injector.history.partitions_of_lease_holders += [partition] * master.is_redstart
         with self._injector.active(partition):
             self._await_successor(replicas)
             time.sleep(2)
