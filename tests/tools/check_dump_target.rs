@@ -51,7 +51,7 @@ const TARGETS: [&str; 9] = [
     "redis-8.6",
     "redis-8.8",
     "valkey-9.1",
-    "redstart-0.7",
+    "redstart-0.8",
     "redis-7.4 --modules ReJSON,bf,search,timeseries",
     "redis-8.6 --modules ReJSON,bf,search,timeseries",
     "valkey-9.0 --modules json,bf,search",
@@ -98,7 +98,7 @@ fn target_verdict_depends_on_the_features_in_the_snapshot() {
 
 #[test]
 fn target_must_know_the_language_of_each_index() {
-    let targets = ["redstart-0.7", "redis-8.6", "redis-8.8", "redis-8.10"];
+    let targets = ["redstart-0.8", "redis-8.6", "redis-8.8", "redis-8.10"];
     for (language, verdicts) in [("hindi", "yyyy"), ("tagalog", "y-yy"), ("malay", "y--y")] {
         let dir = saved(&format!("_FT._CREATEIFNX k LANGUAGE {language} SCHEMA a TEXT"));
         for (target, verdict) in targets.iter().zip(verdicts.chars()) {
@@ -136,7 +136,7 @@ fn target_checks_the_format_version() {
         ("REDIS0015", "redis-8.10", 0),
         ("REDIS0017", "redis-8.10", 1),
         ("REDIS0017", "redis-8.12", 0),
-        ("REDIS0017", "redstart-0.7", 1),
+        ("REDIS0017", "redstart-0.8", 1),
         ("VALKEY080", "redis-8.10", 1),
         ("VALKEY080", "valkey-8.1", 1),
         ("VALKEY080", "valkey-9.0", 0),

@@ -27,7 +27,7 @@ pub type BusKey = [u8; 32];
 /// A node's state, as its messages announce it. The numbers are those of the wire format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Access {
-    /// The node is open and cannot pair: it runs Redis, Valkey or Redstart 0.7.0.
+    /// The node is open and cannot pair: it runs Redis or Valkey.
     #[default]
     Unsupported = 0,
     Open = 1,
@@ -179,7 +179,7 @@ impl Cluster {
             Some(_) if node.data_received.is_none() => "has not answered yet",
             Some(_) => "accepts plain links",
             None if node.is_failing() => "is down and has never proved the password",
-            None if node.cannot_pair() => "runs Redis, Valkey or Redstart 0.7.0",
+            None if node.cannot_pair() => "runs Redis or Valkey",
             None => "has not proved the password",
         };
         Some(format!("node {} ({}, port {}) {cause}", node.id, node.address.host, node.address.port))

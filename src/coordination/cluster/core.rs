@@ -377,8 +377,8 @@ impl Cluster {
             self.current_epoch = message.current_epoch;
             self.save_later();
         }
-        self.store_lease_header(sender, message.lease_header);
         let node = &mut self.nodes[sender];
+        node.lease_header = message.lease_header;
         node.data_received = Some(facts.now);
         node.offset = message.offset;
         if message.is_paused || message.lease_header.is_some_and(|header| header.is_released) {
@@ -419,7 +419,7 @@ impl Cluster {
                 let (is_sharded, channel, message) = (*is_sharded, channel.clone(), message.clone());
                 self.push_action(Action::Deliver { is_sharded, channel, message });
             }
-            // A replica of Redstart 0.7.0 sends this while its fsync runs. It requests no vote.
+            // A replica of Redstart 0.8.0 sends this while its fsync runs. It requests no vote.
             Body::VoteRequest if message.current_epoch == 0 => {}
             Body::VoteRequest if self.has_voter_config() => self.on_config_vote_request(facts, sender, message),
             Body::Vote if self.has_voter_config() || self.nodes.me().is_master() => {
@@ -499,8 +499,8 @@ impl Cluster {
     fn complete_handshake(&mut self, facts: &Facts, peer: Peer, message: &Message) {
         debug_assert!(!self.nodes[peer].has_expected_id || self.nodes[peer].id == message.sender);
         self.nodes.rename(peer, message.sender);
-        self.store_lease_header(peer, message.lease_header);
         let node = &mut self.nodes[peer];
+        node.lease_header = message.lease_header;
         node.repeats_meet = node.flags.has(Flags::MEET);
         node.flags.set(Flags::HANDSHAKE.or(Flags::MEET), false);
         node.flags.set(message.flags.role(), true);

@@ -194,13 +194,9 @@ impl Cluster {
             self.end_election();
         }
         self.manual_failover = ManualFailover::Ready { ends: facts.now.plus(REQUEST_MS), master_has_exited: false };
-        if let Some(master) = self.nodes.me().master.filter(|_| !self.is_bus_suspended(facts))
-            && !self.reserve_epochs(facts)
-        {
-            // A request for epoch 0 asks a master that runs Redstart 0.7.0 to keep waiting.
-            let mut request = self.message(facts, Body::VoteRequest);
-            (request.current_epoch, request.is_forced) = (0, true);
-            self.push_action(Action::Send(To::Peers(vec![master]), request));
+        if self.nodes.me().master.is_some() && !self.is_bus_suspended(facts) {
+            // The election needs an epoch that is on disk, so the fsync begins now.
+            self.reserve_epochs(facts);
         }
         self.run_election(facts);
     }

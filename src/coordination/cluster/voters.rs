@@ -183,7 +183,6 @@ impl Cluster {
             is_granted: false,
             is_released: self.has_released_lease(),
             is_leased: self.may_write(facts.now),
-            is_too_old: false,
             access: self.access(),
             is_eligible: self.is_eligible(facts),
             // Keys loaded from a file may be of any age, because a replica keeps the RDB of its last full sync even
@@ -198,20 +197,6 @@ impl Cluster {
             is_empty: !facts.has_keys,
             history: self.data.history,
             previous_history: self.data.previous_history,
-        }
-    }
-
-    /// Stores the latest header of a node, and warns once if the node's release is too old.
-    pub(super) fn store_lease_header(&mut self, peer: Peer, header: Option<LeaseHeader>) {
-        let is_too_old = |header: Option<LeaseHeader>| header.is_some_and(|header| header.is_too_old);
-        let previous = std::mem::replace(&mut self.nodes[peer].lease_header, header);
-        if is_too_old(header) && !is_too_old(previous) {
-            let text = format!(
-                "Node {} runs a release of Redstart that is too old for this one, so failovers and queries may fail. \
-                 Upgrade that node.",
-                self.nodes[peer].display_name()
-            );
-            self.log(Level::Warning, text);
         }
     }
 

@@ -55,20 +55,18 @@ const RESERVED: usize = 30;
 /// voter configuration, the request time, the incarnation number, a CRC-16, a second flags byte and two
 /// `HistoryTag`s.
 const LEASE_MAGIC: &[u8; 2] = b"RS";
+/// Redstart 0.8.0 always sets bit 16 of the first flags byte and bit 1 of the second, so neither can get a meaning yet.
 const COMMITTED: u8 = 1;
 const GRANTED: u8 = 2;
 const RELEASED: u8 = 4;
 const LEASED: u8 = 8;
-/// Always set, like `SHARD_QUERIES` and `QUERY_REVISION_2`, because Redstart 0.7.0 requires the three bits. Without
-/// the last one, it would trust this node without a login.
-const REVISION_2: u8 = 16;
 const ELIGIBLE: u8 = 32;
 const HAS_SYNCED: u8 = 64;
 const NEEDS_NEW_EPOCH: u8 = 128;
 /// This and the following flags are in the second flags byte.
-const SHARD_QUERIES: u8 = 1;
 const ACK_GROUP: u8 = 2;
 const SLOT_DATA: u8 = 4;
+/// Always set, because Redstart 0.8.0 warns about a node without this bit.
 const QUERY_REVISION_2: u8 = 8;
 const EMPTY: u8 = 16;
 /// The position of the two bits of `Access`.
@@ -129,8 +127,6 @@ pub struct LeaseHeader {
     pub is_released: bool,
     /// The sender is a master that holds a write lease from the voters.
     pub(crate) is_leased: bool,
-    /// The sender runs a release that cannot work with this one. Only a received header can have this.
-    pub(crate) is_too_old: bool,
     /// The sender is a replica that would stand for election if its master failed.
     pub(crate) is_eligible: bool,
     /// The sender is a replica that has synchronized with its shard since it started.
@@ -182,7 +178,6 @@ impl LeaseHeader {
             is_granted: bits & GRANTED != 0,
             is_released: bits & RELEASED != 0,
             is_leased: bits & LEASED != 0,
-            is_too_old: more_bits & QUERY_REVISION_2 == 0,
             is_eligible: bits & ELIGIBLE != 0,
             has_synced: bits & HAS_SYNCED != 0,
             needs_new_epoch: bits & NEEDS_NEW_EPOCH != 0,
@@ -203,7 +198,6 @@ impl LeaseHeader {
             (self.is_granted, GRANTED),
             (self.is_released, RELEASED),
             (self.is_leased, LEASED),
-            (true, REVISION_2),
             (self.is_eligible, ELIGIBLE),
             (self.has_synced, HAS_SYNCED),
             (self.needs_new_epoch, NEEDS_NEW_EPOCH),
@@ -215,8 +209,7 @@ impl LeaseHeader {
         out.extend(self.incarnation.to_be_bytes());
         put16(out, [checksum(&out[begin..])]);
         out.push(pack_flags(&[
-            (true, SHARD_QUERIES),
-            (!self.is_too_old, QUERY_REVISION_2),
+            (true, QUERY_REVISION_2),
             (self.has_ack_group, ACK_GROUP),
             (self.has_slot_data, SLOT_DATA),
             (self.is_empty, EMPTY),

@@ -461,7 +461,7 @@ impl Group {
         let mut report = self.report(applied);
         // A promise excludes older masters even before it is durable.
         report.record.promised = report.record.promised.max(self.record.promised);
-        Hello { session, is_eligible, report, may_change_group: self.may_change_group, is_too_old: false }
+        Hello { session, is_eligible, report, may_change_group: self.may_change_group }
     }
 
     /// Records whether this node may give up its data for the master that a REPLICAOF command names.

@@ -40,7 +40,7 @@ const WRONG_SECRET: &str =
     "the two nodes have a different cluster-secret. Each must accept the first secret of the other";
 const PEER_HAS_NO_SECRET: &str = "it does not use cluster-secret. If it is a node of this cluster, give it the secret";
 pub(super) const NOT_PAIRED: &str = "it has not proved the password. A Redstart node needs the same password. To admit \
-    Redis, Valkey or Redstart 0.7.0, set cluster-bus-port-protected-mode no on every node of this cluster";
+    Redis or Valkey, set cluster-bus-port-protected-mode no on every node of this cluster";
 const OPEN_SENDER: &str = "its bus is open, and the bus of this cluster is closed. INFO cluster there shows why. To \
     admit it anyway, set cluster-bus-port-protected-mode no on every node of this cluster";
 pub(super) const UNEXPECTED_TLS: &str = "it uses cluster-secret or tls-cluster, and this node uses neither";

@@ -66,8 +66,6 @@ pub struct AckGroup {
     followers: Vec<Follower>,
     /// The host and port of each replica that this master has refused since it was last leading.
     refused: Vec<String>,
-    /// The addresses of the replicas about whose release this server has warned.
-    too_old: Vec<(String, i64)>,
     aof: AofProgress,
     /// The result of `Cluster::group_problem`.
     cluster_problem: Option<String>,

@@ -47,8 +47,8 @@ const RELEASES: &[(Product, Version, u32, u32)] = &[
     (Product::Valkey, (9, 0), 11, 80),
     (Product::Valkey, (9, 1), 11, 80),
     (Product::Valkey, (9, 2), 11, 81),
-    (Product::Redstart, (0, 7), 15, 81),
     (Product::Redstart, (0, 8), 15, 81),
+    (Product::Redstart, (0, 9), 15, 81),
 ];
 
 /// A module that Redis or Valkey loads from a file.

@@ -100,17 +100,3 @@ fn sentinel_accepts_a_new_group_only_from_a_snapshot_of_its_own_or_after_a_reset
         wait_until("the new id", has_id);
     }
 }
-
-#[test]
-fn replica_of_a_release_that_is_too_old_causes_one_warning() {
-    let (master, _replicas) = group(1, "");
-    for (port, suffix) in [("7001", " knows-leave"), ("7002", ""), ("7002", ""), ("7003", "")] {
-        let mut replica = master.client();
-        assert_eq!(replica.call(&["REPLCONF", "listening-port", port]), status("OK"));
-        let hello = format!("17 1 0000000000000001 0.0.0 0.0.0 0 - - 0{suffix}");
-        assert_eq!(replica.call(&["REPLCONF", "ack-group", &hello]), status("OK"));
-    }
-    let warning = |port: u16| format!("127.0.0.1:{port} runs a release of Redstart that is too old");
-    wait_until("the warnings", || [7002, 7003].iter().all(|port| master.log().contains(&warning(*port))));
-    assert_eq!(master.log().matches("too old").count(), 2);
-}

@@ -286,7 +286,7 @@ impl Cluster {
         self.last_vote_epoch = self.last_vote_epoch.max(epoch);
         let id = self.nodes[candidate].id;
         self.remember_vote(epoch, slots, Some((facts.now, id)));
-        // A vote also grants a write lease. Masters use it, and so do the replicas of Redstart 0.7.0.
+        // A vote also grants a write lease, which a candidate uses if it is a master already.
         self.nodes[candidate].grant_given = Some(Grant { at: facts.now, request_time, slots: slots.clone() });
     }
 

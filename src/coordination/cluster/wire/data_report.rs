@@ -1,6 +1,6 @@
 //! The wire format of `Body::DataReport`, which states how much data a master had.
 //!
-//! It is sent as a module message, which Redis, Valkey and Redstart 0.7.0 ignore. The invariants of `wire` apply.
+//! It is sent as a module message, which Redis and Valkey ignore. The invariants of `wire` apply.
 //!
 //! ```text
 //! "RSreport"   length u32   kind u8   master [40]   age in ms u32   offset u64   two history tags u16

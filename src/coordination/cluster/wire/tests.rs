@@ -57,7 +57,6 @@ fn lease_header(rng: &mut Rng) -> LeaseHeader {
         is_granted,
         is_released,
         is_leased,
-        is_too_old: false,
         is_eligible,
         has_synced,
         needs_new_epoch,
@@ -189,11 +188,36 @@ fn malformed_messages_are_rejected_without_panic() {
     }
 }
 
+/// Returns the bytes of `message` with the two bits of the lease header that Redstart 0.8.0 sets and does not read.
+fn with_unused_bits(message: &Message) -> Vec<u8> {
+    const LEASE_HEADER: usize = 2216;
+    let mut bytes = message.to_bytes();
+    if message.lease_header.is_some() {
+        let (checked, rest) = bytes[LEASE_HEADER..].split_at_mut(LeaseHeader::CHECKED_BYTES);
+        checked[2] |= 16;
+        rest[..2].copy_from_slice(&checksum(checked).to_be_bytes());
+        rest[2] |= 1;
+    }
+    bytes
+}
+
+#[test]
+fn prepare_is_accepted_without_its_list_of_voters() {
+    let message = Message { body: Body::Voters(ReconfigMsg::Prepare), ..message(&mut Rng::new(1)) };
+    let mut bytes = message.to_bytes();
+    // The message ends with the length of its body, its kind and the empty list.
+    bytes.truncate(bytes.strip_suffix(&[0, 0, 0, 2, 0, 0, 0]).unwrap().len());
+    bytes.extend([0; 5]);
+    let length = bytes.len() as u32;
+    bytes[4..8].copy_from_slice(&length.to_be_bytes());
+    assert_eq!(Message::parse(&bytes), Ok(message));
+}
+
 #[test]
 fn bus_extensions_match_format_samples() {
     samples::check("bus.LeaseHeader", |bytes| {
         let message = Message::parse(bytes).ok()?;
-        Some((format!("{message:?}"), message.to_bytes()))
+        Some((format!("{message:?}"), with_unused_bits(&message)))
     });
     for name in ["bus.SlotMigration", "bus.ReconfigMsg", "bus.GroupRequest", "bus.DataReport"] {
         samples::check(name, |bytes| {
@@ -207,7 +231,7 @@ fn bus_extensions_match_format_samples() {
                 Body::Fail(_) | Body::Publish { .. } | Body::Update { .. } | Body::Module => return None,
                 Body::VoteRequest | Body::Vote | Body::ManualFailover => return None,
             };
-            Some((value, message.to_bytes()))
+            Some((value, with_unused_bits(&message)))
         });
     }
 }

@@ -51,6 +51,7 @@ pub(super) fn parse(fields: &mut Fields<'_>) -> Result<Option<ReconfigMsg>, Wire
         return Err(WireError::Length);
     }
     let message = match kind {
+        0 if length == 0 => ReconfigMsg::Prepare,
         0 => parse_voters(&mut fields).map(|_| ReconfigMsg::Prepare)?,
         1 => ReconfigMsg::Promise(VoterState::parse(&mut fields)?),
         2 => ReconfigMsg::Accept(VoterConfig::parse(&mut fields)?, VoterState::parse(&mut fields)?),
@@ -66,7 +67,7 @@ impl ReconfigMsg {
         let begin = out.len();
         out.extend([0; 4]);
         match self {
-            // Redstart 0.7.0 requires a list of voters after the kind. It is empty.
+            // Redstart 0.8.0 requires a list of voters after the kind. It is empty.
             ReconfigMsg::Prepare => out.extend([0, 0, 0]),
             ReconfigMsg::Promise(state) => {
                 out.push(1);

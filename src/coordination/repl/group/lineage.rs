@@ -1,7 +1,7 @@
 //! [`Lineage`]: which group a node belongs to, and which of that group's forced promotions its data comes from.
 //!
 //! Outside a cluster, the lineage is the whole attachment of a record: `id`, or `id;generation;term;-`. The
-//! fourth field is ignored. Stored records may have an offset there, and Redstart 0.7.0 requires the field.
+//! fourth field is optional and ignored. Stored records may have an offset there, and Redstart 0.8.0 requires the field.
 
 use std::fmt;
 use std::str::FromStr;
@@ -62,7 +62,7 @@ impl FromStr for Lineage {
     fn from_str(text: &str) -> Result<Lineage, InvalidText> {
         match text.split(';').collect::<Vec<_>>()[..] {
             [id] => Ok(Lineage::first(id.parse()?)),
-            [id, generation, term, _, ..] => {
+            [id, generation, term, ..] => {
                 Ok(Lineage { id: id.parse()?, generation: generation.parse()?, previous_term: term.parse()? })
             }
             _ => Err(InvalidText),

@@ -21,7 +21,7 @@ impl From<ParseIntError> for InvalidText {
 
 /// An optional word at the end of a [`Hello`].
 const MAY_CHANGE_GROUP: &str = " may-change-group";
-/// The last word of every [`Hello`]. Without it, a master of Redstart 0.7.0 replies `+OFF` instead of `+LEAVE`.
+/// The last word of every [`Hello`]. A master of Redstart 0.8.0 warns about a replica that omits it.
 const KNOWS_LEAVE: &str = " knows-leave";
 
 /// A node's part in the term of its record.
@@ -76,8 +76,6 @@ pub struct Hello {
     pub report: Report,
     /// True if the replica may give up its data for this master, because an administrator has told it to or it has none.
     pub(crate) may_change_group: bool,
-    /// True if the received text lacks `knows-leave`, as that of Redstart 0.4.0 and earlier does.
-    pub is_too_old: bool,
 }
 
 /// An entry in the replication stream that states the master's term and the membership from there on.
@@ -255,9 +253,8 @@ impl FromStr for Hello {
     fn from_str(text: &str) -> Result<Hello, InvalidText> {
         let mut words = Words(text.split(' '));
         let may_change_group = text.contains(MAY_CHANGE_GROUP);
-        let is_too_old = !text.contains(KNOWS_LEAVE);
         let (session, is_eligible) = (words.value()?, words.flag()?);
-        Ok(Hello { session, is_eligible, report: words.report()?, may_change_group, is_too_old })
+        Ok(Hello { session, is_eligible, report: words.report()?, may_change_group })
     }
 }
 

@@ -92,13 +92,7 @@ fn terms_are_ordered_so_that_a_handover_cannot_override_an_election() {
 
 #[test]
 fn texts_survive_a_round_trip_and_damaged_ones_are_rejected() {
-    let hello = Hello {
-        session: 7,
-        is_eligible: true,
-        report: master(1, FIRST, "20"),
-        may_change_group: true,
-        is_too_old: false,
-    };
+    let hello = Hello { session: 7, is_eligible: true, report: master(1, FIRST, "20"), may_change_group: true };
     assert_eq!(format!("{hello} more").parse(), Ok(hello));
     let marker = Marker {
         term: term(FIRST),
@@ -238,10 +232,17 @@ fn later_generation_leaves_only_on_command() {
     let record = master.group.record().successor(term("1000.1.0"));
     assert_eq!(record.to_string().parse(), Ok(record.clone()));
     let report = Report { record: Record { id: NodeId(1), ..record }, offset: Some(0), is_leading: false };
-    let hello = Hello { session: 1, is_eligible: true, report, may_change_group: false, is_too_old: false };
+    let hello = Hello { session: 1, is_eligible: true, report, may_change_group: false };
     assert!(!master.group.must_leave(&hello, "", [(NodeId(3), 0)].into_iter()));
     assert_eq!(master.group.admit(Some(&hello), ""), Err(Refusal::OtherGroup));
     assert!(master.group.must_leave(&Hello { may_change_group: true, ..hello }, "", std::iter::empty()));
+}
+
+#[test]
+fn fourth_field_of_a_lineage_is_optional() {
+    let lineage = |text: &str| text.parse::<Lineage>().ok();
+    assert_eq!(lineage("17;3;2.a.0").unwrap().to_string(), "17;3;2.a.0;-");
+    assert_eq!(lineage("17;3"), None);
 }
 
 #[test]

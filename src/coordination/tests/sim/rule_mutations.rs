@@ -637,7 +637,7 @@ fn run_scenario(mutation: &Mutation, seed: u64, disabled_rule: Option<Rule>) -> 
             (node.core.settings.require_full_coverage, node.core.settings.allow_migration) = (false, false);
         }
         world.disable_rule(disabled_rule);
-        // The rules must also hold for a winner of Redstart 0.7.0, which accepts writes on its votes alone.
+        // The winner accepts writes on its votes alone, because its request for a lease would hide a missing rule.
         world.nodes.iter_mut().for_each(|node| node.core.disable_second_rule(Rule::WinnerRequestsLease));
         (mutation.run)(&mut world);
         // A safety rule was disabled but the expected violation did not occur, so print the logs.

@@ -23,8 +23,6 @@ use crate::replication::Replication;
 
 /// The maximum number of refused replicas that INFO lists.
 const REFUSED_MAX: usize = 32;
-/// The maximum number of replicas about whose release a server warns.
-const TOO_OLD_MAX: usize = 32;
 
 const NOT_SET: CmdError = CmdError::Fixed("ERR min-replicas-to-ack is not set on this server");
 
@@ -127,19 +125,6 @@ impl AckGroup {
         Ok(())
     }
 
-    /// Warns once for each address, because a replica repeats its hello at every attempt to connect.
-    fn warn_of_old_release(&mut self, address: &(String, i64)) {
-        if self.too_old.len() < TOO_OLD_MAX && !self.too_old.contains(address) {
-            self.too_old.push(address.clone());
-            log::warn!(
-                "Replica {}:{} runs a release of Redstart that is too old for this one, so min-replicas-to-ack may not \
-                 work with it. Upgrade that replica.",
-                address.0.escape_debug(),
-                address.1
-            );
-        }
-    }
-
     /// Remembers a replica that may not sync, so that sentinels can discover it for the election.
     fn record_refused(&mut self, address: &(String, i64)) {
         let (host, port) = address;
@@ -191,9 +176,6 @@ impl Replication {
 
     /// Returns the reply to REPLCONF ack-group. After `LEAVE`, the replica forgets its record.
     pub(crate) fn answer_hello(&mut self, hello: &Hello, address: &(String, i64), now: Millis) -> &'static str {
-        if hello.is_too_old {
-            self.group.warn_of_old_release(address);
-        }
         let Some(core) = &self.group.core else {
             let is_former_member =
                 self.group.predecessor().is_some_and(|id| hello.report.record.group_id() == Some(id));

@@ -156,8 +156,8 @@ impl<'a> Cluster<'a> {
         }
         output::error(
             "Each node must be able to reach the cluster bus port of every other node, in addition to the client \
-             port. All nodes need the same password, and the same cluster-secret if they have one. To admit Redis, Valkey \
-             or Redstart 0.7.0 to a closed bus, set cluster-bus-port-protected-mode no on every node.",
+             port. All nodes need the same password, and the same cluster-secret if they have one. To admit Redis or \
+             Valkey to a closed bus, set cluster-bus-port-protected-mode no on every node.",
         );
     }
 }
