@@ -1,7 +1,7 @@
 # In the source tree:                 docker build -t redstart --build-arg REDSTART_GIT_SHA1=$(scripts/source-commit) .
 # In the unpacked portable tarball:   docker build -t redstart --build-arg BUILDER=debian:bookworm-slim .
 # docs/containers.md explains how to run the image.
-ARG BUILDER=rust:1-bookworm
+ARG BUILDER=rust:1.100-bookworm
 ARG BASE=debian:bookworm-slim
 
 FROM $BUILDER AS build
