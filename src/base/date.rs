@@ -148,7 +148,7 @@ impl Parts {
         let mut date = Vec::new();
         let mut zone = Vec::new();
         // ISO 8601 has a T between the date and the time.
-        for word in before.strip_suffix('t').unwrap_or(before).split([' ', '-', '/', '.', ',']) {
+        for word in before.trim_suffix('t').split([' ', '-', '/', '.', ',']) {
             match word {
                 "" | "t" => {}
                 "am" | "pm" => time = format!("{time} {word}"),

@@ -113,7 +113,7 @@ fn parse_any(text: &[u8]) -> Option<f64> {
     let size = match number.magnitude {
         Magnitude::Infinity => f64::INFINITY,
         Magnitude::Decimal { whole, fraction, .. } => {
-            let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+            let unsigned = text.trim_prefix(b"-");
             let size: f64 = std::str::from_utf8(unsigned).ok()?.parse().ok()?;
             let is_zero = || whole.iter().chain(fraction).all(|&b| b == b'0');
             if size.is_infinite() || (size == 0.0 && !is_zero()) {

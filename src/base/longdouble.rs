@@ -65,7 +65,7 @@ impl LongDouble {
             return None;
         }
         // Fast path for a plain decimal number of up to 19 digits.
-        let unsigned = text.strip_prefix(b"-").unwrap_or(text);
+        let unsigned = text.trim_prefix(b"-");
         if let Some((digits @ 1.., decimals)) = float::plain_digits(unsigned) {
             let (mantissa, exponent) = if decimals == 0 {
                 (u128::from(digits), 0)

@@ -2,7 +2,7 @@
 //!
 //! The strict grammar (`-?[1-9][0-9]*` or `0`, within range) decides whether a value is an integer. Stream IDs use a
 //! lenient grammar. Formatting avoids `std::fmt`, because this code runs for every length in the protocol and every
-//! INCR.
+//! INCR. The standard library's `format_into` needs more instructions for short numbers, which are the common case.
 //!
 //! Invariants: [`parse_i64`] accepts exactly the strings that [`write_i64`] can produce, so a value that parses can be
 //! stored as an integer and returned byte for byte.
@@ -59,7 +59,7 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
 pub fn parse_u64_lax(text: &[u8]) -> Option<u64> {
     let blanks = text.iter().take_while(|&&b| b == b' ' || (9..=13).contains(&b)).count();
     let digits = &text[blanks..];
-    let digits = digits.strip_prefix(b"+").unwrap_or(digits);
+    let digits = digits.trim_prefix(b"+");
     if digits.is_empty() {
         return None;
     }

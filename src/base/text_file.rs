@@ -32,7 +32,7 @@ pub fn is_utf16(text: &[u8]) -> bool {
 
 /// Returns the text without a leading UTF-8 byte order mark.
 pub fn strip_bom(text: &[u8]) -> &[u8] {
-    text.strip_prefix(UTF8_BOM).unwrap_or(text)
+    text.trim_prefix(UTF8_BOM)
 }
 
 /// Returns the line without the spaces, tabs and CRs around it.

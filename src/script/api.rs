@@ -173,7 +173,7 @@ unsafe extern "C-unwind" fn error_reply(state: *mut ffi::lua_State) -> c_int {
             return 1;
         }
         let message = bytes_at(state, 1);
-        let message = message.strip_prefix(b"-").unwrap_or(message);
+        let message = message.trim_prefix(b"-");
         let end = message.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1);
         let mut out = LuaBuffer::new(state);
         out.steps.spend_or_raise(message.len() - end);

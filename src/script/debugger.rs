@@ -281,7 +281,7 @@ pub(crate) fn log_command(lua: &Lua, args: Args<'_>, reply: &[u8]) {
         }
         let words: Vec<&[u8]> = args.iter().collect();
         debugger.log([b"<redis> ", words.join(b" ".as_slice()).as_slice()].concat());
-        let error = reply.strip_prefix(b"-").map(|line| line.strip_suffix(b"\r\n").unwrap_or(line));
+        let error = reply.strip_prefix(b"-").map(|line| line.trim_suffix(b"\r\n"));
         if let Some(error) = error {
             match error
                 .strip_prefix(b"ERR ")
@@ -420,7 +420,7 @@ fn log_value(lua: &Lua, prefix: String, value: &Value) {
 fn eval(lua: &Lua, code: &[u8]) -> mlua::Result<()> {
     let compile = |text: &[u8]| super::source::compile(lua, text, "@ldb_eval");
     let failed = |text: &[u8]| {
-        let text = text.strip_prefix(b"ERR ").unwrap_or(text);
+        let text = text.trim_prefix(b"ERR ");
         with_debugger(lua, |debugger| debugger.log([b"<error> ", text].concat()));
     };
     let function = match compile(&[b"return ", code].concat()).or_else(|_| compile(code)) {

@@ -11,6 +11,7 @@
 
 #![allow(unsafe_code)]
 
+use std::mem::DropGuard;
 use std::ptr::NonNull;
 
 use super::Host;
@@ -18,15 +19,6 @@ use super::Host;
 #[derive(Default)]
 pub struct ScopedHost {
     host: Option<NonNull<dyn Host>>,
-}
-
-/// Guard that clears the host pointer when the run ends, including on unwind.
-struct ClearOnDrop<F: Fn(Option<NonNull<dyn Host>>)>(F);
-
-impl<F: Fn(Option<NonNull<dyn Host>>)> Drop for ClearOnDrop<F> {
-    fn drop(&mut self) {
-        (self.0)(None);
-    }
 }
 
 impl ScopedHost {
@@ -38,7 +30,7 @@ impl ScopedHost {
         let host: NonNull<dyn Host + 'static> = unsafe { std::mem::transmute(host) };
         let install = |host| install(ScopedHost { host });
         install(Some(host));
-        let _guard = ClearOnDrop(install);
+        let _guard = DropGuard::new(None, install);
         run()
     }
 

@@ -261,7 +261,7 @@ impl Server {
             self.port = port_of(&address[colon + 1..])?;
         }
         let host = &address[..colon.unwrap_or(address.len())];
-        let host = host.strip_prefix(b"[").and_then(|host| host.strip_suffix(b"]")).unwrap_or(host);
+        let host = host.strip_circumfix(b"[", b"]").unwrap_or(host);
         if !host.is_empty() {
             self.host = String::from_utf8_lossy(host).into_owned();
         }

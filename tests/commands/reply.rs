@@ -68,7 +68,7 @@ fn tree(lines: &[String]) -> Option<Node<'_>> {
 
 fn node<'a>(rest: &mut std::slice::Iter<'a, String>) -> Option<Node<'a>> {
     let text = rest.next()?.strip_prefix("< ")?;
-    let head = text.strip_suffix(" unordered").unwrap_or(text);
+    let head = text.trim_suffix(" unordered");
     let step = if head.starts_with(['%', '|']) { 2 } else { 1 };
     let count = match head.strip_prefix(['*', '~', '>', '%', '|']) {
         Some(digits) => digits.parse().unwrap_or(0) * step,

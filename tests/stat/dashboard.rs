@@ -1,5 +1,6 @@
 //! The data of the web page at `/state`: topologies, events, and what the key inspections do to a server.
 
+use std::assert_matches;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
@@ -212,7 +213,7 @@ fn hotkeys_shows_another_users_session_and_leaves_it_alone() {
     for subcommand in ["start", "stop"] {
         assert!(client.info(&format!("cmdstat_hotkeys|{subcommand}")).starts_with("calls=1,"));
     }
-    assert!(matches!(client.call(&["HOTKEYS", "GET"]), Reply::Array(_)));
+    assert_matches!(client.call(&["HOTKEYS", "GET"]), Reply::Array(_));
     client.call(&["HOTKEYS", "RESET"]);
     wait_until("the session of redis-stat", || client.info("cmdstat_hotkeys|start").starts_with("calls=2,"));
 }

@@ -261,7 +261,7 @@ fn slow_log_is_complete_at_any_width_or_says_why_not() {
 
 /// Waits for the address that redis-stat prints, with its token.
 fn printed_address(stat: &RunningProcess) -> String {
-    wait_for("the address", || Some(stat.error().strip_prefix("Serving ")?.strip_suffix('\n')?.to_owned()))
+    wait_for("the address", || Some(stat.error().strip_circumfix("Serving ", '\n')?.to_owned()))
 }
 
 #[test]

@@ -48,7 +48,7 @@ impl Cluster {
         let Some(peer) = self.nodes.find(id) else {
             // Gossip about a CLUSTER FORGET sent to another node may already have removed the node with this id.
             let is_done = self.nodes.is_forgotten(id, facts.now);
-            return if is_done { Ok(()) } else { Err(format!("Unknown node {id}")) };
+            return is_done.ok_or_else(|| format!("Unknown node {id}"));
         };
         if peer == MYSELF {
             return Err("I tried hard but I can't forget myself...".to_owned());

@@ -291,7 +291,7 @@ impl Cluster {
         }
         for word in &line.slots {
             let wrong = || format!("'{}' is not a valid slot, slot range or migration", word.escape_ascii());
-            if let Some(inside) = word.strip_prefix(b"[").and_then(|rest| rest.strip_suffix(b"]")) {
+            if let Some(inside) = word.strip_circumfix(b"[", b"]") {
                 let (slot, other) = parse_migration(inside).ok_or_else(wrong)?;
                 let is_migrating = inside.windows(3).any(|arrow| arrow == b"->-");
                 let other = self.find_or_insert_node(other, now);

@@ -26,7 +26,7 @@ use redstart_base::rng::Rng;
 use redstart_base::slots::SlotSet;
 
 use super::NodeId;
-use super::core::{Cluster, Facts, Level, To};
+use super::core::{Cluster, Facts, To};
 use super::nodes::{MYSELF, Peer};
 use super::storage::Sequence;
 use super::wire::{Body, LeaseHeader, Message, ReconfigMsg};

@@ -354,7 +354,7 @@ impl Group {
         }
         if term == self.record.term {
             // The request is a repetition. A term that has ended must not start again, because a handover may follow it.
-            return if self.is_leading() { Ok(()) } else { Err(Refusal::NotLeading) };
+            return self.is_leading().ok_or(Refusal::NotLeading);
         }
         if self.offset(applied).is_none_or(|offset| (self.record.term, offset) < elected) {
             return Err(Refusal::MissingData);

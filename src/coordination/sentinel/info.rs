@@ -111,7 +111,7 @@ impl Info {
         let mut info = Info::default();
         let (mut host, mut port) = (String::new(), 0);
         for line in text.split(|byte| *byte == b'\n') {
-            let line = line.strip_suffix(b"\r").unwrap_or(line);
+            let line = line.trim_suffix(b"\r");
             let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
             let (name, value) = (&line[..colon], &line[colon + 1..]);
             let number = || num::parse_i64(value).unwrap_or(0);

@@ -170,6 +170,8 @@ impl Status {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::samples;
 
@@ -190,7 +192,7 @@ mod tests {
     #[test]
     fn lease_command_accepts_only_auto_as_its_mode() {
         let command = parse("s1 900 5 3 - - auto").unwrap();
-        assert!(matches!(&command, LeaseCommand::Renew(renewal) if renewal.is_auto));
+        assert_matches!(&command, LeaseCommand::Renew(renewal) if renewal.is_auto);
         assert_eq!(command.to_request().join(&b' '), b"FAILOVER LEASE s1 900 5 3 - - auto");
         assert_eq!((parse("s1 900 5 3 - - yes"), parse("s1 900 5 3 - - auto auto")), (None, None));
     }

@@ -133,10 +133,10 @@ fn reply_fields(reply: &mut ReplyBuf, fields: &[(&str, u64)]) {
 
 /// Fails with `reason` unless `is_valid` is true.
 fn require(is_valid: bool, reason: &'static str) -> Result<(), LoadError> {
-    if is_valid { Ok(()) } else { Err(reason.into()) }
+    is_valid.ok_or_else(|| reason.into())
 }
 
 /// Fails if `version` is newer than the encoding version that `T` writes.
 fn require_known_version<T: ModuleValue>(version: u16) -> Result<(), LoadError> {
-    if version <= T::VERSION { Ok(()) } else { Err(LoadError::unknown_version(version)) }
+    (version <= T::VERSION).ok_or_else(|| LoadError::unknown_version(version))
 }

@@ -146,6 +146,7 @@ impl<R: Copy> Reactor<R> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Write;
     use std::time::Instant;
 
@@ -168,12 +169,12 @@ mod tests {
         net.add(&mut ours, ()).unwrap();
         // An event interrupts the first, long sleep. The next two sleeps time out.
         assert_eq!(sleep(&mut net, 60_000).0, 1);
-        assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
-        assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
+        assert_matches!(sleep(&mut net, 5), (0, 5..30_000));
+        assert_matches!(sleep(&mut net, 5), (0, 5..30_000));
         // Sleeping must still work after `wait` has consumed the timer event of an earlier sleep.
         theirs.write_all(b"x").unwrap();
         assert_eq!(sleep(&mut net, 20).0, 1);
         net.wait(Duration::from_secs(1), &mut VecDeque::new()).unwrap();
-        assert!(matches!(sleep(&mut net, 5), (0, 5..30_000)));
+        assert_matches!(sleep(&mut net, 5), (0, 5..30_000));
     }
 }

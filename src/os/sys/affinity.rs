@@ -40,7 +40,7 @@ pub fn bind_thread(list: &str) -> io::Result<()> {
         cpus.iter().for_each(|&processor| libc::CPU_SET(processor, &mut set));
         libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set)
     };
-    if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    (status == 0).ok_or_else(io::Error::last_os_error)
 }
 
 /// Returns true if `sched_setaffinity` is safe to call. A service manager's seccomp filter may kill a process that

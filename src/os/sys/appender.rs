@@ -130,6 +130,8 @@ pub fn write_all_counted(file: &mut impl Write, bytes: &[u8]) -> (usize, Option<
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -166,7 +168,7 @@ mod tests {
                 Ok(())
             }
         }
-        assert!(matches!(write_all_counted(&mut Small(10), &[0; 10]), (10, None)));
+        assert_matches!(write_all_counted(&mut Small(10), &[0; 10]), (10, None));
         let (written, failure) = write_all_counted(&mut Small(7), &[0; 10]);
         assert_eq!((written, failure.unwrap().raw_os_error()), (7, Some(libc::EIO)));
         let readable = File::open("/dev/null").unwrap();

@@ -347,10 +347,10 @@ mod tests {
         assert_eq!(bio.fsync_state(), FsyncState { synced_upto: 77, errno: 0, failed_upto: 0 });
         std::fs::remove_file(&path).unwrap();
 
-        let (reader, writer) = nix::unistd::pipe().unwrap();
-        bio.submit(Job::Close { fd: writer, fsync: true });
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        bio.submit(Job::Close { fd: writer.into(), fsync: true });
         // This read returns end of file only once the pipe's last write end has been closed.
-        assert_eq!(std::fs::File::from(reader).read(&mut [0]).unwrap(), 0);
+        assert_eq!(reader.read(&mut [0]).unwrap(), 0);
         assert!(!bio.has_freed(bio.free_position()));
         release.send(()).unwrap();
     }

@@ -13,15 +13,14 @@
 #![allow(unsafe_code)]
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, PipeReader, PipeWriter, Read, Seek, SeekFrom, Write};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::unistd::{ForkResult, Pid, pipe2, setsid};
+use nix::unistd::{ForkResult, Pid, setsid};
 
 use crate::sys::fork::{ExitStatus, wait};
 
@@ -40,7 +39,7 @@ const LOADING_WAIT: Duration = Duration::from_secs(2);
 /// The child's channel for reporting its startup status. If it is dropped without a report, the parent assumes that the
 /// child has died.
 pub struct Daemon {
-    parent: File,
+    parent: PipeWriter,
 }
 
 impl Daemon {
@@ -71,7 +70,7 @@ impl Daemon {
 /// Forks into the background. Only the child returns. If the child dies without reporting a reason, the parent prints
 /// the last lines of `log`.
 pub fn daemonize(log: Option<&Path>) -> io::Result<Daemon> {
-    let (from_child, to_parent) = pipe2(OFlag::O_CLOEXEC)?;
+    let (from_child, to_parent) = io::pipe()?;
     // If no in-memory file can be created, use `/dev/null`. The output of a child that dies is then lost.
     let output = memory_file().or_else(|_| File::options().read(true).write(true).open("/dev/null"))?;
     let log = log.map(|path| (path.to_path_buf(), std::fs::metadata(path).map_or(0, |meta| meta.len())));
@@ -79,7 +78,7 @@ pub fn daemonize(log: Option<&Path>) -> io::Result<Daemon> {
     match unsafe { nix::unistd::fork() }? {
         ForkResult::Parent { child } => {
             drop(to_parent);
-            std::process::exit(report(child, File::from(from_child), output, log))
+            std::process::exit(report(child, from_child, output, log))
         }
         ForkResult::Child => {
             drop(from_child);
@@ -87,13 +86,13 @@ pub fn daemonize(log: Option<&Path>) -> io::Result<Daemon> {
             let _ = setsid();
             let _ = File::open("/dev/null").and_then(|null| duplicate(&null, 0));
             let _ = redirect_output(&output);
-            Ok(Daemon { parent: to_parent.into() })
+            Ok(Daemon { parent: to_parent })
         }
     }
 }
 
 /// Runs in the parent: waits for the child's status, prints any message, and returns the exit code.
-fn report(child: Pid, mut from_child: File, mut output: File, log: Option<(PathBuf, u64)>) -> i32 {
+fn report(child: Pid, mut from_child: PipeReader, mut output: File, log: Option<(PathBuf, u64)>) -> i32 {
     let text = match read_status(&mut from_child) {
         StartupStatus::Ready => return 0,
         StartupStatus::Loading => {
@@ -119,7 +118,7 @@ enum StartupStatus {
     Died,
 }
 
-fn read_status(from_child: &mut File) -> StartupStatus {
+fn read_status(from_child: &mut PipeReader) -> StartupStatus {
     let (mut message, mut piece, mut deadline) = (Vec::new(), [0; 1024], None);
     loop {
         if deadline.is_some_and(|end| !readable_until(from_child, end)) {
@@ -146,7 +145,7 @@ fn read_status(from_child: &mut File) -> StartupStatus {
 }
 
 /// Waits until `file` is readable or at end of file. Returns false if the deadline `end` passes first.
-fn readable_until(file: &File, end: Instant) -> bool {
+fn readable_until(file: &PipeReader, end: Instant) -> bool {
     loop {
         let left = end.saturating_duration_since(Instant::now()).as_millis();
         let mut polled = [PollFd::new(file.as_fd(), PollFlags::POLLIN)];
@@ -282,15 +281,14 @@ mod tests {
             return;
         }
         let (mut reader, writer) = std::io::pipe().unwrap();
-        let mut daemon = Daemon { parent: OwnedFd::from(writer).into() };
+        let mut daemon = Daemon { parent: writer };
         daemon.loading();
         let mut byte = [0];
         reader.read_exact(&mut byte).unwrap();
         assert_eq!(byte, [LOADING]);
-        let file = File::from(OwnedFd::from(reader));
-        assert!(!readable_until(&file, Instant::now() + Duration::from_millis(20)), "the child is still loading");
+        assert!(!readable_until(&reader, Instant::now() + Duration::from_millis(20)), "the child is still loading");
         drop(daemon);
-        assert!(readable_until(&file, Instant::now() + Duration::from_secs(60)), "end of file counts as readable");
+        assert!(readable_until(&reader, Instant::now() + Duration::from_secs(60)), "end of file counts as readable");
         let result = started("loads", None, |mut daemon| {
             daemon.loading();
             daemon.failed("Bad file format");

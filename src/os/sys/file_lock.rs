@@ -249,23 +249,9 @@ fn open(path: &Path, write: bool) -> io::Result<File> {
 
 /// Locks `file` without blocking. Fails with `WouldBlock` if another process holds the lock.
 pub(super) fn try_lock(file: &File, mode: LockMode) -> io::Result<()> {
-    let kind = match mode {
-        LockMode::Exclusive => libc::LOCK_EX,
-        LockMode::Shared => libc::LOCK_SH,
-    };
-    flock(file, kind | libc::LOCK_NB)
-}
-
-/// Takes an exclusive lock on `file`, blocking until it is available.
-pub(super) fn lock(file: &File) -> io::Result<()> {
-    flock(file, libc::LOCK_EX)
-}
-
-fn flock(file: &File, operation: libc::c_int) -> io::Result<()> {
-    // SAFETY: the descriptor is open.
-    match unsafe { libc::flock(file.as_raw_fd(), operation) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
+    match mode {
+        LockMode::Exclusive => Ok(file.try_lock()?),
+        LockMode::Shared => Ok(file.try_lock_shared()?),
     }
 }
 
@@ -289,6 +275,8 @@ fn read_info(path: &Path) -> Option<LockInfo> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::sys::fork::tests::{in_child, passed_in_own_process};
     use crate::sys::fork::{fork_child, kill_child, report_pipe, wait};
@@ -394,7 +382,7 @@ mod tests {
         let data = dir.join("dump.rdb");
         let lock = FileLock::acquire(&data, LockMode::Exclusive, &info(6379, "")).unwrap();
         wait(fork_child(|| 0).unwrap());
-        assert!(matches!(FileLock::acquire(&data, LockMode::Exclusive, &info(6380, "")), Err(LockError::Held { .. })));
+        assert_matches!(FileLock::acquire(&data, LockMode::Exclusive, &info(6380, "")), Err(LockError::Held { .. }));
         drop(lock);
     }
 
@@ -435,6 +423,6 @@ mod tests {
     fn missing_directory_is_an_io_error() {
         let error =
             FileLock::acquire(Path::new("/nonexistent/dump.rdb"), LockMode::Exclusive, &info(1, "")).unwrap_err();
-        assert!(matches!(error, LockError::Io { .. }), "{error}");
+        assert_matches!(error, LockError::Io { .. }, "{error}");
     }
 }

@@ -135,7 +135,8 @@ impl Replacement {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
         }
         let mode = before.as_ref().map_or(mode, |before| before.permissions().mode() & 0o7777);
-        let mut replacement = Replacement::create(&path, with_suffix(&path, &format!(".{}.tmp", std::process::id())))?;
+        let mut replacement =
+            Replacement::create(&path, path.with_added_extension(format!("{}.tmp", std::process::id())))?;
         replacement.file.write_all(text)?;
         if let Some(before) = before {
             set_ownership((before.uid(), before.gid()), &replacement.file)?;
@@ -220,13 +221,6 @@ pub(super) fn set_ownership((uid, gid): (u32, u32), file: &File) -> io::Result<(
         let _ = given.or_else(|_| fchown(file, None, Some(gid)));
     }
     Ok(())
-}
-
-/// Returns `path` with `suffix` appended to its file name.
-pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    PathBuf::from(name)
 }
 
 /// Returns the directory that contains `path`, or `.` for a bare file name.

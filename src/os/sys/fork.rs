@@ -13,6 +13,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::mem::DropGuard;
 use std::os::fd::{AsFd, BorrowedFd};
 
 use nix::errno::Errno;
@@ -34,7 +35,7 @@ pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
     match unsafe { nix::unistd::fork() }? {
         nix::unistd::ForkResult::Parent { child } => Ok(child),
         nix::unistd::ForkResult::Child => {
-            let never_unwind = ExitOnDrop;
+            let never_unwind = DropGuard::new(134, |status| exit_now(status));
             let _exempt = fsync::allow(Exemption::ForkedChild);
             log::set_role(log::Role::Child);
             signals::reset_in_child();
@@ -42,7 +43,7 @@ pub fn fork_child(work: impl FnOnce() -> i32) -> io::Result<Pid> {
             // A crashing child must not remove the pid file of the running server.
             crash::set_pidfile(None);
             let status = work();
-            std::mem::forget(never_unwind);
+            DropGuard::dismiss(never_unwind);
             exit_now(status)
         }
     }
@@ -101,14 +102,6 @@ pub(crate) fn survives_syscall(call: fn()) -> bool {
             exit_now(0)
         }
         Err(_) => false,
-    }
-}
-
-struct ExitOnDrop;
-
-impl Drop for ExitOnDrop {
-    fn drop(&mut self) {
-        exit_now(134);
     }
 }
 

@@ -34,7 +34,7 @@ impl<const CAPACITY: usize> fmt::Write for StackText<CAPACITY> {
         let taken = text.len().min(room);
         self.bytes[self.len..self.len + taken].copy_from_slice(&text.as_bytes()[..taken]);
         self.len += taken;
-        if taken == text.len() { Ok(()) } else { Err(fmt::Error) }
+        (taken == text.len()).ok_or(fmt::Error)
     }
 }
 

@@ -16,7 +16,7 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
 use super::data_files::FileAccess;
-use super::file_lock::{FlockGuard, LockMode, has_name, lock, try_lock};
+use super::file_lock::{FlockGuard, LockMode, has_name, try_lock};
 use super::lookup::BackgroundTask;
 
 /// The naming scheme for this process's temporary files.
@@ -133,7 +133,7 @@ fn remove_later(file: File, path: PathBuf) {
     let wait_and_remove = move || {
         // A writer that completes its file renames it before it releases the lock. Remove the file only if it still has
         // its temporary name.
-        if lock(&file).is_ok() && has_name(&file, &path) && is_disposable(&file, &path) {
+        if file.lock().is_ok() && has_name(&file, &path) && is_disposable(&file, &path) {
             let _ = std::fs::remove_file(&path);
         }
     };
@@ -155,7 +155,7 @@ fn writer_pid(name: &str) -> Option<i32> {
         "rdb" => stem,
         "aof" => {
             let rest = stem.strip_prefix("rewriteaof-")?;
-            rest.strip_prefix("bg-").unwrap_or(rest)
+            rest.trim_prefix("bg-")
         }
         _ => return None,
     };

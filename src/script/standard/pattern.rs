@@ -226,7 +226,7 @@ impl<'a> Set<'a> {
         let is_complement = text.starts_with(b"^");
         let body = &text[usize::from(is_complement)..];
         // A set is never empty, so a `]` in the first place is a member.
-        let mut rest = body.strip_prefix(b"]").unwrap_or(body);
+        let mut rest = body.trim_prefix(b"]");
         loop {
             match rest {
                 [b']', after @ ..] => {
@@ -565,5 +565,5 @@ impl Attempt<'_, '_> {
 }
 
 fn charge(steps: usize, budget: &mut impl Budget) -> Result<(), MatchError> {
-    if budget.spend(steps) { Ok(()) } else { Err(MatchError::Stopped) }
+    budget.spend(steps).ok_or(MatchError::Stopped)
 }

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
 
 use redstart_os::sys::disk_task::DiskTask;
-use redstart_os::sys::files::{self, with_suffix};
+use redstart_os::sys::files;
 use redstart_os::sys::fsync;
 
 use super::file::MODE;
@@ -61,8 +61,8 @@ fn recreate(path: &Path, text: &str) -> io::Result<File> {
 impl Backups {
     /// Finds the backups of the nodes.conf at `path`. Also returns the text of the newer one, if it is complete.
     pub fn find(path: &Path) -> (Backups, Option<String>) {
-        let mut found = [".before", ".before2"].map(|suffix| {
-            let path = with_suffix(path, suffix);
+        let mut found = ["before", "before2"].map(|extension| {
+            let path = path.with_added_extension(extension);
             (read(&path), path)
         });
         found.sort();
@@ -100,7 +100,7 @@ impl Backups {
             let _running = running;
             // The attempt of an abandoned sync must not rename its older text over this one.
             let _ = last_attempt.recv();
-            let temp = with_suffix(&path, ".tmp");
+            let temp = path.with_added_extension("tmp");
             fsync::all(&recreate(&temp, &text)?)?;
             files::rename_durable(&temp, &path)
         })
@@ -147,7 +147,7 @@ mod tests {
             }
             store(&mut backups, epoch + 1);
         }
-        std::fs::write(with_suffix(&path, ".before"), version(0)).unwrap();
+        std::fs::write(path.with_added_extension("before"), version(0)).unwrap();
         let (mut backups, text) = Backups::find(&path);
         assert_eq!(text, Some(version(0)), "an older release has run last");
         backups.write(&version(20)).wait().unwrap();

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use redstart_coordination::cluster::{Cluster, Facts, SlotSet};
 use redstart_os::sys::file_lock::{FlockGuard, LockMode};
-use redstart_os::sys::files::{self, with_suffix};
+use redstart_os::sys::files;
 use redstart_os::sys::fsync;
 
 use super::backup::Backups;
@@ -51,16 +51,16 @@ pub(super) const MODE: u32 = 0o644;
 /// Returns the path of the file that records the voting nodes. Storing that state in nodes.conf would make nodes.conf
 /// unreadable for Redis and Valkey.
 fn voters_path(path: &Path) -> PathBuf {
-    with_suffix(path, ".voters")
+    path.with_added_extension("voters")
 }
 
 impl ConfigFile {
     pub fn position_path(&self) -> PathBuf {
-        with_suffix(&self.path, ".position")
+        self.path.with_added_extension("position")
     }
 
     pub fn key_path(&self) -> PathBuf {
-        with_suffix(&self.path, ".key")
+        self.path.with_added_extension("key")
     }
 
     /// Atomically replaces nodes.conf, without an fsync.
@@ -70,7 +70,7 @@ impl ConfigFile {
 
     /// `fsyncs_first` is for the start, when there may be no backup.
     fn replace(&mut self, core: &Cluster, facts: &Facts, fsyncs_first: bool) -> io::Result<()> {
-        let temp_path = with_suffix(&self.path, &format!(".tmp-{}", std::process::id()));
+        let temp_path = self.path.with_added_extension(format!("tmp-{}", std::process::id()));
         let written = self.write_and_rename(&temp_path, core, facts, fsyncs_first);
         if written.is_err() {
             // Remove the incomplete temporary file.

@@ -219,7 +219,7 @@ impl Server {
         self.discard_transaction(client_index);
         let mut text = b"EXECABORT Transaction discarded because of: ".to_vec();
         let message = why.message();
-        text.extend_from_slice(message.strip_prefix(b"ERR ").unwrap_or(&message));
+        text.extend_from_slice(message.trim_prefix(b"ERR "));
         CmdError::text(text)
     }
 }

@@ -11,6 +11,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::mem::DropGuard;
 use std::os::fd::RawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -75,23 +76,6 @@ pub fn protected_bus(srv: &Server, new_config: &mut Config) -> Result<PreparedCh
             node.secret.replace_keys(&mut srv.links, keys, &srv.config);
         }
     }))
-}
-
-/// A guard that undoes a change to a process setting when it is dropped, unless `keep` was called.
-struct UndoGuard<F: FnMut()>(Option<F>);
-
-impl<F: FnMut()> UndoGuard<F> {
-    fn keep(mut self) {
-        self.0 = None;
-    }
-}
-
-impl<F: FnMut()> Drop for UndoGuard<F> {
-    fn drop(&mut self) {
-        if let Some(undo) = &mut self.0 {
-            undo();
-        }
-    }
 }
 
 /// Raises the open file limit to fit `maxclients`. The limit is never lowered, not even if the rest of the
@@ -252,13 +236,13 @@ pub fn oom_score(srv: &Server, new_config: &Config) -> Result<PreparedChange, St
         log::warn!("Unable to write oom_score_adj: {}", reason(&error));
         "Failed to set current oom_score_adj. Check server logs.".to_owned()
     })?;
-    let undo = UndoGuard(Some(move || {
+    let undo = DropGuard::new((), move |()| {
         if let Err(error) = fork::set_oom_score_adj(now) {
             log::warn!("Unable to write oom_score_adj: {}", reason(&error));
         }
-    }));
+    });
     Ok(PreparedChange::new(move |srv| {
-        undo.keep();
+        DropGuard::dismiss(undo);
         srv.identity.oom_score_before = is_on.then_some(before);
     }))
 }
@@ -285,8 +269,8 @@ pub fn allocator_thread(srv: &Server, new_config: &mut Config) -> Result<Prepare
     if !alloc::set_background_purge(new_config.jemalloc_bg_thread) {
         return Err("The allocator rejected the background thread setting (jemalloc-bg-thread)".to_owned());
     }
-    let undo = UndoGuard(Some(move || {
+    let undo = DropGuard::new((), move |()| {
         alloc::set_background_purge(before);
-    }));
-    Ok(PreparedChange::new(move |_| undo.keep()))
+    });
+    Ok(PreparedChange::new(move |_| DropGuard::dismiss(undo)))
 }

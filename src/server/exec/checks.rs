@@ -273,7 +273,7 @@ fn to_legacy_wording(error: CmdError) -> CmdError {
 }
 
 fn arity(v: &CheckContext<'_>) -> Result<(), CmdError> {
-    if v.spec.arity_fits(v.args.len()) { Ok(()) } else { Err(CmdError::Arity(v.spec.name.into())) }
+    v.spec.arity_fits(v.args.len()).ok_or_else(|| CmdError::Arity(v.spec.name.into()))
 }
 
 /// Enforces `enable-debug-command` and `enable-module-command`. The handlers repeat this check, because the fast path

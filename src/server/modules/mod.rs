@@ -122,7 +122,7 @@ impl Topology for ClusterView<'_> {
     }
 
     fn check_state(&self) -> CmdResult {
-        if self.cluster.state().is_ok { Ok(()) } else { Err(CLUSTER_IS_DOWN) }
+        self.cluster.state().is_ok.ok_or(CLUSTER_IS_DOWN)
     }
 
     fn check_masters(&self) -> CmdResult {

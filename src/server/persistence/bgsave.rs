@@ -7,8 +7,7 @@
 //!
 //! Counterpart in C Redis: `rdbSaveBackground`, `backgroundSaveDoneHandlerDisk`, `killRDBChild`.
 
-use std::fs::File;
-use std::io::Read;
+use std::io::{PipeReader, PipeWriter, Read};
 use std::os::fd::RawFd;
 use std::path::Path;
 
@@ -114,7 +113,7 @@ impl Server {
     pub(crate) fn bgsave_to_pipe(
         &mut self,
         no_open_unit: &NoOpenUnit,
-        (mut out, mut until): (File, File),
+        (mut out, mut until): (PipeWriter, PipeReader),
         parent_fds: [RawFd; 2],
         mark: RunId,
         filter: Filter,

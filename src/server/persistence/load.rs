@@ -542,7 +542,7 @@ impl Loader {
     fn load_library(&mut self, srv: &mut Server, code: &[u8]) -> Result<(), LoadAbort> {
         srv.load_saved_library(code, self.mode.merge, self.temp_functions.as_mut()).map_err(|error| {
             let why = error.message();
-            let why = why.strip_prefix(b"ERR ").unwrap_or(&why);
+            let why = why.trim_prefix(b"ERR ");
             LoadAbort::Unloadable(format!("Failed loading a function library: {}", why.escape_ascii()))
         })
     }

@@ -154,12 +154,12 @@ impl fmt::Display for Entry {
 }
 
 fn origin_path(snapshot: &Path) -> PathBuf {
-    files::with_suffix(snapshot, ".origin")
+    snapshot.with_added_extension("origin")
 }
 
 /// Returns the path of the origin file in the AOF directory. Its name differs, because that may be the data directory.
 pub(super) fn path_in_aof_dir(config: &Config) -> PathBuf {
-    files::with_suffix(&config.aof_dir().join(&config.dbfilename), ".newer")
+    config.aof_dir().join(format!("{}.newer", config.dbfilename))
 }
 
 pub(super) fn has_file(snapshot: &Path) -> bool {

@@ -11,7 +11,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, PipeWriter, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -232,7 +232,7 @@ impl<'a> Snapshot<'a> {
     /// Writes the snapshot for a diskless sync: the line `$EOF:<mark>`, the RDB data, then `mark` again.
     pub fn write_with_eof_mark(
         &self,
-        out: &mut File,
+        out: &mut PipeWriter,
         mark: &[u8],
         filter: Filter,
         mut progress: impl FnMut(u64),

@@ -6,8 +6,7 @@
 //!
 //! Counterpart in Valkey: `childSnapshotForSyncSlot`.
 
-use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, PipeReader, Write};
 use std::os::fd::AsRawFd;
 
 use redstart_base::errors::reason;
@@ -36,7 +35,7 @@ pub(crate) fn start(
     name: JobName,
     slots: &SlotSet,
     uses_batches: bool,
-) -> io::Result<File> {
+) -> io::Result<PipeReader> {
     let (reader, writer) = pipe::from_child()?;
     pipe::try_resize(&reader, PIPE_BYTES);
     let reader_fd = reader.as_raw_fd();

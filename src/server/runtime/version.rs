@@ -22,7 +22,7 @@ impl Commit {
     const UNKNOWN: Commit = Commit { sha1: "00000000", is_dirty: false };
 
     fn parse(text: &'static str) -> Commit {
-        let sha1 = text.strip_suffix("-dirty").unwrap_or(text);
+        let sha1 = text.trim_suffix("-dirty");
         if sha1.is_empty() || !sha1.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Commit::UNKNOWN;
         }

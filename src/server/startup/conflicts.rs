@@ -254,7 +254,7 @@ fn busy_endpoints(config: &Config) -> Vec<BusyEndpoint> {
     ];
     let mut endpoints: Vec<BusyEndpoint> = Vec::new();
     for (directive, label, bind, port) in ports.into_iter().filter(|(.., port)| *port != 0) {
-        let names = bind.iter().map(|name| name.strip_prefix('-').unwrap_or(name));
+        let names = bind.iter().map(|name| name.trim_prefix('-'));
         let addresses = names.flat_map(|name| listener::addresses(name, port).unwrap_or_default());
         for address in addresses.filter(|address| listener::is_address_in_use(*address)) {
             let (pid, address) = procfs::tcp_listener(address).unzip();

@@ -83,7 +83,7 @@ impl Commands {
     /// Returns the parts of `rule` that allow a command only with a specific first argument, such as `+select|0`. Redis
     /// 7.0.15 logs a warning for these.
     pub fn first_arg_rules<'r>(&self, rule: &'r [u8]) -> Vec<&'r [u8]> {
-        let inner = rule.strip_prefix(b"(").and_then(|rest| rest.strip_suffix(b")")).unwrap_or(rule);
+        let inner = rule.strip_circumfix(b"(", b")").unwrap_or(rule);
         let is_first_arg_rule = |word: &&[u8]| {
             let Some(name) = word.strip_prefix(b"+") else { return false };
             let Some(bar) = name.iter().rposition(|byte| *byte == b'|') else { return false };

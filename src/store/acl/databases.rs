@@ -36,7 +36,7 @@ impl Databases {
     /// Parses the list after `db=`.
     pub(super) fn parse(list: &[u8]) -> Result<Databases, RuleError> {
         let parse_one = |word: &[u8]| {
-            let digits = word.strip_prefix(b"-").unwrap_or(word);
+            let digits = word.trim_prefix(b"-");
             if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
                 return Err(RuleError::Syntax);
             }

@@ -42,7 +42,7 @@ fn words_of(line: &[u8], keeps_passwords: bool) -> Vec<&[u8]> {
 pub(super) fn typing_error(words: &[&[u8]]) -> Option<&'static str> {
     words.iter().find_map(|word| {
         let word = String::from_utf8_lossy(word);
-        let value = word.strip_prefix(['>', '<', '~', '&']).unwrap_or(&word);
+        let value = word.trim_prefix(['>', '<', '~', '&']);
         let is_quoted = |quote: char| value.len() > 1 && value.starts_with(quote) && value.ends_with(quote);
         if word.contains(is_unusual_space) {
             Some("an invisible character, such as a no-break or full-width space, is part of a word; use ordinary spaces")

@@ -309,7 +309,7 @@ impl Selector {
         }
         let arg = request.first_arg.ok_or(Denied::Command)?;
         let known = self.first_args.get(&id).ok_or(Denied::Command)?;
-        if known.iter().any(|allowed| allowed.eq_ignore_ascii_case(arg)) { Ok(()) } else { Err(Denied::Command) }
+        known.iter().any(|allowed| allowed.eq_ignore_ascii_case(arg)).ok_or(Denied::Command)
     }
 
     #[inline]

@@ -1,5 +1,7 @@
 //! Tests of the ACL rule language, using a small command table.
 
+use std::assert_matches;
+
 use redstart_base::millis::Millis;
 
 use super::log::{AccessLog, Context, Denial, Reason};
@@ -290,7 +292,7 @@ fn acl_file_names_typing_errors_and_keeps_passwords() {
         let text = format!("# \u{201c}note\u{201d}\nuser a on >{password} +get\n");
         assert!(read(&text).unwrap()[0].accepts(password.as_bytes()), "{text}");
         let warnings = file_syntax::warnings(text.as_bytes(), "f");
-        assert!(matches!(&warnings[..], [it] if it.line == 2 && it.reason.contains(cause)), "{warnings:?}");
+        assert_matches!(&warnings[..], [it] if it.line == 2 && it.reason.contains(cause), "{warnings:?}");
     }
     assert_eq!(file_syntax::warnings(b"user a on >it's#1\" ~* +get", "f"), []);
     for (text, cause) in [("user\u{a0}a on", "f:1: an invisible character"), ("user a on # mine", "f:1: a comment")] {

@@ -267,7 +267,7 @@ impl<R: Read> Reader<R> {
         let offset = self.offset();
         let line = &self.buf[self.at..end - 1];
         self.at = end;
-        Annotation { offset, line: line.strip_suffix(b"\r").unwrap_or(line) }
+        Annotation { offset, line: line.trim_suffix(b"\r") }
     }
 
     /// Builds the error for invalid input at `self.at`. Reads ahead until the checksum of these bytes can be verified,

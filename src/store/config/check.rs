@@ -232,7 +232,7 @@ impl Checker<'_> {
 
 /// Returns true if binding to `address` opens the port on every interface.
 fn is_any_address(address: &str) -> bool {
-    matches!(address.strip_prefix('-').unwrap_or(address), "*" | "0.0.0.0" | "::" | "::*")
+    matches!(address.trim_prefix('-'), "*" | "0.0.0.0" | "::" | "::*")
 }
 
 #[cfg(test)]

@@ -31,8 +31,7 @@ pub fn fix(text: &[u8], source: &str) -> (Vec<u8>, Vec<Finding>) {
             continue;
         };
         let end = line_end(line);
-        let old =
-            line[..line.len() - end.len()].strip_prefix(b"\xef\xbb\xbf").unwrap_or(&line[..line.len() - end.len()]);
+        let old = line[..line.len() - end.len()].trim_prefix(b"\xef\xbb\xbf");
         fixed.extend([b"# ", old.trim_ascii(), b"   # ", correction.why.as_bytes(), end].concat());
         if let Some(new) = &correction.line {
             fixed.extend(separator(end, &fixed));
@@ -77,7 +76,7 @@ struct Correction {
 }
 
 fn correct(line: &[u8]) -> Option<Correction> {
-    let line = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(line).trim_ascii();
+    let line = line.trim_prefix(b"\xef\xbb\xbf").trim_ascii();
     if line.is_empty() || line.starts_with(b"#") {
         return None;
     }
@@ -94,7 +93,7 @@ fn correct(line: &[u8]) -> Option<Correction> {
 
 /// Returns the line ending of `line`: `\n`, `\r\n`, or nothing for an unterminated last line.
 fn line_end(line: &[u8]) -> &[u8] {
-    let body = line.strip_suffix(b"\n").map_or(line, |body| body.strip_suffix(b"\r").unwrap_or(body));
+    let body = line.strip_suffix(b"\n").map_or(line, |body| body.trim_suffix(b"\r"));
     &line[body.len()..]
 }
 

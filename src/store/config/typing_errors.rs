@@ -102,7 +102,7 @@ fn split_address(line: &str) -> Option<String> {
     let [name, address] = <[Vec<u8>; 2]>::try_from(quote::split_args(line.as_bytes())?).ok()?;
     lookup(&name).filter(|directive| directive.name == "replicaof")?;
     let (host, port) = str::from_utf8(&address).ok()?.rsplit_once(':')?;
-    let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let bracketed = host.strip_circumfix('[', ']');
     let host = bracketed.or((!host.contains(':')).then_some(host))?;
     let is_plain = host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:%".contains(c));
     let port = port.parse::<u16>().ok()?;

@@ -877,6 +877,8 @@ pub(super) unsafe fn overwrite_plain(at: NonNull<u8>, capacity: usize, access: u
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn round_trip(
@@ -919,20 +921,20 @@ mod tests {
         let meta = Some(ExpireMeta { expire_at: Millis(1_795_000_000_123), record: 0xBEEF });
         for key in [b"".as_slice(), b"key", &long_key] {
             for meta in [None, meta, Some(ExpireMeta { expire_at: Millis(i64::MIN), record: 1 })] {
-                round_trip(key, meta, || NewValue::Int(i64::MIN), |v| assert!(matches!(v, View::Int(i64::MIN))));
+                round_trip(key, meta, || NewValue::Int(i64::MIN), |v| assert_matches!(v, View::Int(i64::MIN)));
                 for len in [0usize, 1, 255, 256, INLINE_MAX, INLINE_MAX + 1] {
                     let bytes: &'static [u8] = vec![b'v'; len].leak();
                     round_trip(
                         key,
                         meta,
                         || NewValue::Bytes(bytes),
-                        |v| assert!(matches!(v, View::Str(s) if s == bytes)),
+                        |v| assert_matches!(v, View::Str(s) if s == bytes),
                     );
                     round_trip(
                         key,
                         meta,
                         || NewValue::Owned(bytes.to_vec()),
-                        |v| assert!(matches!(v, View::Str(s) if s == bytes)),
+                        |v| assert_matches!(v, View::Str(s) if s == bytes),
                     );
                 }
             }

@@ -58,7 +58,7 @@ impl Cause {
 
     /// Returns the cause of a slow call of the command with this lower-case name.
     pub fn of_command(name: &str) -> Cause {
-        match name.strip_suffix("_ro").unwrap_or(name) {
+        match name.trim_suffix("_ro") {
             "eval" | "evalsha" | "fcall" => Cause::Script,
             _ => Cause::Command,
         }

@@ -102,7 +102,7 @@ impl<R: Read> Items<'_, R> {
 
     /// Reads the kind of the next item, which must be one of `kinds`.
     fn kind(&mut self, kinds: &[u64], expected: &str) -> Result<(), LoadError> {
-        if kinds.contains(&self.read(Source::length)?) { Ok(()) } else { Err(LoadError::expected(expected)) }
+        kinds.contains(&self.read(Source::length)?).ok_or_else(|| LoadError::expected(expected))
     }
 
     fn end(&mut self) -> Result<(), LoadError> {

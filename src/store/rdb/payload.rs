@@ -264,6 +264,8 @@ pub fn parse_functions(payload: &[u8]) -> Result<Vec<Vec<u8>>, FunctionsError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -278,6 +280,6 @@ mod tests {
         }
         assert_eq!(dump_functions(std::iter::empty(), true), b"\n\0\x5d\x9b\\@\x0f\x7f\xa2\xda");
         let value = dump_payload(View::Str(b"v"), true);
-        assert!(matches!(parse_functions(&value), Err(FunctionsError::NoFunction)));
+        assert_matches!(parse_functions(&value), Err(FunctionsError::NoFunction));
     }
 }

@@ -1,5 +1,6 @@
 //! In-memory tests for round trips, corruption and malicious lengths. `tests/rdb.rs` covers files written by Redis.
 
+use std::assert_matches;
 use std::io::{self, Read};
 
 use redstart_base::hash::HashSeed;
@@ -282,13 +283,13 @@ fn trailing_bytes_are_left_unread_or_returned() {
 
     let mut reader = Reader::new(&bytes[..], ReadOptions::default());
     while !matches!(reader.next_item().unwrap(), Item::Eof(_)) {}
-    assert!(matches!(reader.next_item().unwrap(), Item::Eof(Checksum::Verified)));
+    assert_matches!(reader.next_item().unwrap(), Item::Eof(Checksum::Verified));
     assert_eq!(reader.offset(), len as u64);
     let (rest, read_ahead) = reader.into_parts();
     assert_eq!([&read_ahead[..], rest].concat(), b"*1\r\n$4\r\nPING\r\n");
 
     let error = read(&bytes).unwrap_err();
-    assert!(matches!(error.kind, RdbErrorKind::TrailingBytes(14)), "{error}");
+    assert_matches!(error.kind, RdbErrorKind::TrailingBytes(14), "{error}");
 }
 
 fn small_file(checksum: bool) -> Vec<u8> {
@@ -320,7 +321,7 @@ fn every_truncation_is_an_error() {
         for len in 0..bytes.len() {
             read(&bytes[..len]).unwrap_err();
             let error = read_from(&bytes[..len], ReadOptions::default()).unwrap_err();
-            assert!(matches!(error.kind, RdbErrorKind::ShortRead), "{len}: {error}");
+            assert_matches!(error.kind, RdbErrorKind::ShortRead, "{len}: {error}");
             assert!(error.offset <= len as u64);
         }
     }
@@ -369,14 +370,14 @@ fn huge_declared_lengths_do_not_allocate() {
     for head in [&b"\x00"[..], b"\x00\x01k", b"\x01\x01k", b"\x0e\x01k", b"\x12\x01k", b"\x12\x01k\x01\x01", b"\xfa"] {
         let bytes = file_of(&[head, huge].concat());
         let error = read(&bytes).unwrap_err();
-        assert!(matches!(error.kind, RdbErrorKind::LengthTooLarge { len: 0x7fff_ffff_ffff_ffff, .. }), "{error}");
+        assert_matches!(error.kind, RdbErrorKind::LengthTooLarge { len: 0x7fff_ffff_ffff_ffff, .. }, "{error}");
         let result = read_from(&bytes[..], ReadOptions::default());
         assert!(result.is_err(), "{}", head.escape_ascii());
     }
     // A few bytes of LZF data that declare a huge uncompressed length.
     let bytes = file_of(&[b"\x00\x01k\xc3\x04", &huge[..], b"\x00aaa"].concat());
     let error = read(&bytes).unwrap_err();
-    assert!(matches!(error.kind, RdbErrorKind::BadCompression(_)), "{error}");
+    assert_matches!(error.kind, RdbErrorKind::BadCompression(_), "{error}");
 }
 
 #[test]
@@ -446,13 +447,13 @@ fn reads_older_newer_and_valkey_versions() {
     // A Redis 8.8 file. Valkey uses the opcode of Redis's key metadata for something else.
     assert_eq!(read(b"REDIS0014\xff\0\0\0\0\0\0\0\0").unwrap().0, []);
     let refused = read(b"REDIS0014\xf3\x01kmet\x02\x05\x00\x00\x01k\x01v").unwrap_err();
-    assert!(matches!(refused.kind, RdbErrorKind::KeyMeta), "{refused}");
+    assert_matches!(refused.kind, RdbErrorKind::KeyMeta, "{refused}");
     assert_eq!(refused.key.as_deref(), Some(&b"k"[..]));
     let importing = read(b"VALKEY080\xf3\x02id\x02\x01\x02\x4c\xe4\x4c\xe4\xff\0\0\0\0\0\0\0\0").unwrap().0;
     assert_eq!(importing, [TestItem::Aux(b"slot-import".to_vec(), b"id 1-2 3300-3300".to_vec())]);
     // A library in the format of Redis 7.0-rc1 is rejected, as in Redis 7.0.
     let refused = read(&file_of(b"\xf6\x02ab\x03LUA\x01\x04desc\x04code")).unwrap_err();
-    assert!(matches!(refused.kind, RdbErrorKind::PreReleaseFunction), "{refused}");
+    assert_matches!(refused.kind, RdbErrorKind::PreReleaseFunction, "{refused}");
 }
 
 #[test]
@@ -469,8 +470,8 @@ fn module_aux_data_is_skipped() {
     let parts = b"\x02\x01\x01\x05\x02\x05\x031234\x0412345678\x05\x03abc\x00";
     let bytes = file_of(&[b"\xf7\x81", &id.to_be_bytes()[..], parts].concat());
     let mut reader = Reader::new(&bytes[..], strict_options(&bytes));
-    assert!(matches!(reader.next_item().unwrap(), Item::ModuleAux { module, .. } if &module == b"ABCDEFGH-"));
-    assert!(matches!(reader.next_item().unwrap(), Item::Eof(Checksum::NotWritten)));
+    assert_matches!(reader.next_item().unwrap(), Item::ModuleAux { module, .. } if &module == b"ABCDEFGH-");
+    assert_matches!(reader.next_item().unwrap(), Item::Eof(Checksum::NotWritten));
 }
 
 #[test]
@@ -508,7 +509,7 @@ fn io_errors_are_propagated() {
     }
     let input = (&b"REDIS0010"[..]).chain(Broken);
     let error = read_from(input, ReadOptions::default()).unwrap_err();
-    assert!(matches!(&error.kind, RdbErrorKind::Io(e) if e.kind() == io::ErrorKind::ConnectionReset), "{error}");
+    assert_matches!(&error.kind, RdbErrorKind::Io(e) if e.kind() == io::ErrorKind::ConnectionReset, "{error}");
 }
 
 fn payload(body: &[u8], version: u16) -> Vec<u8> {
@@ -547,9 +548,9 @@ fn dump_payloads_round_trip_and_errors_are_classified() {
         assert_eq!(TestValue::of(parse(&bytes).unwrap()), value);
         let mut damaged = bytes.clone();
         damaged[rng.index(bytes.len())] ^= 1 << rng.below(8);
-        assert!(matches!(parse(&damaged), Err(PayloadError::VersionOrChecksum)));
+        assert_matches!(parse(&damaged), Err(PayloadError::VersionOrChecksum));
         let cut = &bytes[..rng.index(bytes.len())];
-        assert!(matches!(parse(cut), Err(PayloadError::VersionOrChecksum)));
+        assert_matches!(parse(cut), Err(PayloadError::VersionOrChecksum));
     }
     for version in [6, 16, 17, 82] {
         parse(&payload(b"\x00\x01v", version)).unwrap();
@@ -590,7 +591,7 @@ fn newer_payloads_are_downgraded_for_redis_7() {
 fn payload_with_huge_count_is_rejected_immediately() {
     for code in [1, 2, 3, 4, 5, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27] {
         let body = [&[code], &b"\x81\x00\x00\x00\x0f\xff\xff\xff\xff"[..]].concat();
-        assert!(matches!(parse(&payload(&body, 10)), Err(PayloadError::BadData(_))));
+        assert_matches!(parse(&payload(&body, 10)), Err(PayloadError::BadData(_)));
     }
 }
 
@@ -641,7 +642,7 @@ fn hash_field_ttls_round_trip_in_valkey_format() {
         let mut reader = Reader::new(&bytes[..], strict_options(&bytes));
         let Item::Entry(entry) = reader.next_item().unwrap() else { panic!("an entry was written") };
         assert_eq!(expiring_fields(&entry.value.into_owned()), expected);
-        assert!(matches!(reader.next_item().unwrap(), Item::Eof(Checksum::Verified)));
+        assert_matches!(reader.next_item().unwrap(), Item::Eof(Checksum::Verified));
     }
 }
 
@@ -663,10 +664,10 @@ fn reads_listpack_hashes_with_field_ttls() {
     let Ok(ValueOwned::Object(hash)) = parse_payload(&long, &narrow, true) else { panic!("it is a hash") };
     assert_eq!((*hash).as_ref().encoding(), "listpackex", "a listpack must keep its encoding");
     for damaged in [&["a", "1"][..], &["a", "1", "x"], &["a", "1", "-1"], &["a", "1", "0", "a", "2", "0"]] {
-        assert!(matches!(read(damaged), Err(PayloadError::BadData(_))), "{damaged:?}");
+        assert_matches!(read(damaged), Err(PayloadError::BadData(_)), "{damaged:?}");
     }
     let beyond = [&[24], &i64::MAX.to_le_bytes()[..], &[1, 2, 1, b'f', 1, b'v']].concat();
-    assert!(matches!(parse(&payload(&beyond, 10)), Err(PayloadError::BadData(_))), "the expire time overflows");
+    assert_matches!(parse(&payload(&beyond, 10)), Err(PayloadError::BadData(_)), "the expire time overflows");
 }
 
 #[test]
@@ -685,7 +686,7 @@ fn absolute_field_ttls_are_decoded_by_dialect() {
         let mut reader = Reader::new(&bytes[..], strict_options(&bytes));
         let Item::Entry(entry) = reader.next_item().unwrap() else { panic!("an entry comes first") };
         assert_eq!(expiring_fields(&entry.value.into_owned()), expected);
-        assert!(matches!(reader.next_item().unwrap(), Item::Eof(Checksum::NotWritten)));
+        assert_matches!(reader.next_item().unwrap(), Item::Eof(Checksum::NotWritten));
     }
     for (signature, entry) in [(b"REDIS0012", &valkey), (b"VALKEY080", &redis), (b"VALKEY080", &redis_packed)] {
         assert!(read(&file(signature, entry)).is_err());
@@ -700,11 +701,11 @@ fn absolute_field_ttls_are_decoded_by_dialect() {
     }
     assert_eq!(read(b"VALKEY081\xff\0\0\0\0\0\0\0\0").unwrap().0, []);
     assert!(read(b"VALKEY081\x17\x01k").unwrap_err().to_string().starts_with("key 'k': the value is a path hash"));
-    assert!(matches!(read(b"VALKEY081\xf2").unwrap_err().kind, RdbErrorKind::NewerRecord(242)));
-    assert!(matches!(
+    assert_matches!(read(b"VALKEY081\xf2").unwrap_err().kind, RdbErrorKind::NewerRecord(242));
+    assert_matches!(
         read(b"VCS\x01\x02\x00\x01\x28\xb5\x2f\xfd\x04").unwrap_err().kind,
         RdbErrorKind::UnsupportedCompression
-    ));
+    );
 }
 
 /// As in Redis 7.0, only the element count of a loaded listpack is checked against the limits.
@@ -734,8 +735,8 @@ fn later_versions_are_read_with_a_warning() {
     let warnings = |header: &[u8]| {
         let bytes = [header, b"\x00\x01k\x01v\xff", &[0; 8]].concat();
         let mut reader = Reader::new(&bytes[..], ReadOptions::default());
-        assert!(matches!(reader.next_item(), Ok(Item::Entry(Entry { key: b"k", .. }))));
-        assert!(matches!(reader.next_item(), Ok(Item::Eof(_))));
+        assert_matches!(reader.next_item(), Ok(Item::Entry(Entry { key: b"k", .. })));
+        assert_matches!(reader.next_item(), Ok(Item::Eof(_)));
         reader.warnings().collect::<Vec<_>>()
     };
     assert_eq!([warnings(b"REDIS0015"), warnings(b"VALKEY081")], [[], []]);

@@ -228,6 +228,8 @@ fn require_crlf(ending: &[u8]) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Returns all events, the valid offset, the line number and the error.
@@ -315,7 +317,7 @@ mod tests {
             (b"*1\r\n$0\r\n\r\n", false),
         ] {
             let (events, ..) = scan_all(bytes);
-            assert!(matches!(&events[0], Event::Command(command) if command.noncanonical == odd), "{events:?}");
+            assert_matches!(&events[0], Event::Command(command) if command.noncanonical == odd, "{events:?}");
         }
     }
 

@@ -128,6 +128,8 @@ fn skewed_number(rng: &mut Rng, max: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -146,7 +148,7 @@ mod tests {
         let mut rng = Rng::new(1);
         let draws: Vec<u64> = (0..100_000).map(|_| skewed_number(&mut rng, 1000)).collect();
         let percent_up_to = |limit| draws.iter().filter(|number| (1..=limit).contains(*number)).count() / 1000;
-        assert!(matches!([100, 200, 1000].map(percent_up_to), [54..=55, 79..=80, 100]));
+        assert_matches!([100, 200, 1000].map(percent_up_to), [54..=55, 79..=80, 100]);
         assert_eq!([0, 1].map(|max| skewed_number(&mut rng, max)), [1, 1]);
     }
 }

@@ -72,7 +72,7 @@ impl Permissions {
     /// Parses the words of a line of ACL LIST that follow the name, without the flags and passwords.
     pub fn parse(words: &[String]) -> Option<Permissions> {
         let rules: Vec<String> = merge_selectors(words).ok()?.iter().map(|rule| printable(rule)).collect();
-        let additional = rules.iter().filter_map(|rule| rule.strip_prefix('(')?.strip_suffix(')'));
+        let additional = rules.iter().filter_map(|rule| rule.strip_circumfix('(', ')'));
         let root = Selector::parse(rules.iter().map(String::as_str));
         Some(Permissions(additional.map(|inner| Selector::parse(inner.split(' '))).chain([root]).collect()))
     }

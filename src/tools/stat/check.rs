@@ -104,7 +104,7 @@ fn number(unit: Unit, text: &str) -> Option<f64> {
     let plain = |text: &str| text.parse().ok().filter(|number: &f64| number.is_finite() && *number >= 0.0);
     match unit {
         Unit::Count => plain(text),
-        Unit::Percent => plain(text.strip_suffix('%').unwrap_or(text)),
+        Unit::Percent => plain(text.trim_suffix('%')),
         Unit::Bytes => parse_memory(text.as_bytes()).map(|bytes| bytes as f64),
         // A time requires a unit, because a bare number would be ambiguous.
         Unit::Seconds => [("us", 1e6), ("ms", 1e3), ("s", 1.0)]

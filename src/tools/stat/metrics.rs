@@ -293,7 +293,7 @@ pub fn format_short(unit: Unit, value: f64) -> String {
     match unit {
         Unit::Count if value.abs() < 10.0 && value.fract() != 0.0 => {
             let text = format!("{value:.1}");
-            text.strip_suffix(".0").unwrap_or(&text).to_owned()
+            text.trim_suffix(".0").to_owned()
         }
         Unit::Count => scaled(1000.0, &["", "k", "M", "G", "T", "P"]),
         Unit::Percent => format!("{value:.0}"),
@@ -306,7 +306,7 @@ pub fn format_short(unit: Unit, value: f64) -> String {
         }
         Unit::Seconds if value < 9.95 => {
             let text = format!("{value:.1}");
-            format!("{}s", text.strip_suffix(".0").unwrap_or(&text))
+            format!("{}s", text.trim_suffix(".0"))
         }
         Unit::Seconds => format_span(value),
     }

@@ -8,8 +8,7 @@
 //! delays sampling.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::AsRawFd;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread;
@@ -46,7 +45,7 @@ pub struct Update {
 
 pub struct Web {
     updates: Sender<Update>,
-    wake: File,
+    wake: PipeWriter,
     pub port: u16,
 }
 
@@ -137,7 +136,7 @@ enum State {
 
 struct HttpServer {
     listener: Listener,
-    wake_reader: File,
+    wake_reader: PipeReader,
     inbox: Receiver<Update>,
     reactor: Reactor<Route>,
     policy: AccessPolicy,

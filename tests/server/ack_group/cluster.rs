@@ -1,6 +1,7 @@
 //! `min-replicas-to-ack` in a cluster: planned and forced failovers, restarts, replicas that change shards, and slot
 //! migrations. `ack_group::faults` has the tests with failure detection and partitions.
 
+use std::assert_matches;
 use std::process::Command;
 
 use nix::sys::signal::Signal;
@@ -73,7 +74,7 @@ fn job_has(node: &Node, text: &str) -> bool {
 
 #[track_caller]
 fn assert_error(reply: Reply, part: &str) {
-    assert!(matches!(&reply, Reply::Error(text) if text.contains(part)), "{reply:?}");
+    assert_matches!(&reply, Reply::Error(text) if text.contains(part), "{reply:?}");
 }
 
 #[test]
@@ -336,7 +337,7 @@ fn search_command_waits_for_the_replicas_of_other_shards() {
     writer.try_send(&encode_request(&["HSET", "{b}document", "text", "word"])).unwrap();
     wait_until("the reply to be held", || cluster[0].client().info("ack_held_replies") != "0");
     let reply = cluster[1].call(&["FT.SEARCH", "index", "word", "TIMEOUT", "200"]);
-    assert!(matches!(reply, Reply::Error(_)), "{reply:?}");
+    assert_matches!(reply, Reply::Error(_), "{reply:?}");
     [2, 4].into_iter().for_each(|node| cluster[node].signal(Signal::SIGCONT));
     let found = Reply::Array(vec![Reply::Int(1), bulk("{b}document")]);
     wait_until("the document", || cluster[1].call(&["FT.SEARCH", "index", "word", "NOCONTENT"]) == found);

@@ -2,6 +2,7 @@
 //!
 //! The tests act as the sentinel themselves. `ack_group::faults` has the tests with sentinels and partitions.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -59,7 +60,7 @@ pub(super) fn call(server: &Server, line: &str) -> Reply {
 
 #[track_caller]
 fn assert_error(reply: Reply, start: &str) {
-    assert!(matches!(&reply, Reply::Error(text) if text.starts_with(start)), "{reply:?}");
+    assert_matches!(&reply, Reply::Error(text) if text.starts_with(start), "{reply:?}");
 }
 
 /// Returns the words of `ack_group_report`: id, promised term, term, whether it has led, membership, offset, whether it

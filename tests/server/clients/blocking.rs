@@ -1,5 +1,7 @@
 //! Blocking commands: which clients are served, in which order, and what unblocks them.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
 /// Sends a blocking command and waits until the server has blocked the client.
@@ -159,9 +161,9 @@ fn blocked_xreadgroup_claim_is_served_by_an_idle_pending_entry() {
     block_client(&mut client, &mut worker, &claim);
     // No write occurs here: the blocked XREADGROUP CLAIM is served just because the pending entry has been idle long
     // enough.
-    assert!(matches!(worker.reply(), Reply::Array(streams) if streams.len() == 1));
+    assert_matches!(worker.reply(), Reply::Array(streams) if streams.len() == 1);
     let owned = client.call(&["XPENDING", "s", "g", "-", "+", "10", "me"]);
-    assert!(matches!(owned, Reply::Array(entries) if entries.len() == 1));
+    assert_matches!(owned, Reply::Array(entries) if entries.len() == 1);
 
     // CLIENT PAUSE delays a blocked XREADGROUP CLAIM, and the BLOCK timeout still applies.
     block_client(&mut client, &mut worker, &claim);
@@ -169,7 +171,7 @@ fn blocked_xreadgroup_claim_is_served_by_an_idle_pending_entry() {
     client.wait_server_ms(250);
     assert_eq!(client.info("blocked_clients"), "1");
     client.call(&["CLIENT", "UNPAUSE"]);
-    assert!(matches!(worker.reply(), Reply::Array(streams) if streams.len() == 1));
+    assert_matches!(worker.reply(), Reply::Array(streams) if streams.len() == 1);
     let times_out = ["XREADGROUP", "GROUP", "g", "me", "BLOCK", "20", "CLAIM", "100000", "STREAMS", "s", ">"];
     assert_eq!(worker.call(&times_out), Reply::Nil);
 }

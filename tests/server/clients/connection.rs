@@ -1,5 +1,6 @@
 //! Connection and server commands: HELLO, AUTH, RESET, CLIENT, DEBUG, FLUSHALL and MODULE.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::fd::AsRawFd;
@@ -35,7 +36,7 @@ fn hello_switches_the_protocol_and_describes_the_server() {
         (client_info_field(&mut client, "resp"), client_info_field(&mut client, "name")),
         ("3".into(), "me".into())
     );
-    assert!(matches!(client.call(&["HELLO", "2"]), Reply::Array(_)));
+    assert_matches!(client.call(&["HELLO", "2"]), Reply::Array(_));
     assert_eq!(client.call(&["HELLO", "4"]), error("NOPROTO unsupported protocol version"));
     assert_eq!(client.call(&["HELLO", "3", "NOSUCH"]), error("ERR Syntax error in HELLO option 'NOSUCH'"));
     assert_eq!(client_info_field(&mut client, "resp"), "2");
@@ -90,7 +91,7 @@ fn requirepass_rejects_unauthenticated_clients() {
     assert_eq!(client.call(&["GET", "a"]), Reply::Nil);
     assert_eq!(client.call(&["RESET"]), status("RESET"));
     assert_eq!(client.call(&["GET", "a"]), noauth);
-    assert!(matches!(client.call(&["HELLO", "3", "AUTH", "default", "secret"]), Reply::Map(_)));
+    assert_matches!(client.call(&["HELLO", "3", "AUTH", "default", "secret"]), Reply::Map(_));
     assert_eq!(client.call(&["GET", "a"]), Reply::Nil);
 }
 

@@ -1,5 +1,7 @@
 //! Unread Pub/Sub messages, keyspace events, invalidations and MONITOR lines neither stop writes nor empty a cache.
 
+use std::assert_matches;
+
 use super::late_readers::SLOW_CLOCK;
 use crate::harness::{Client, Reply, Server, TempDir, build_preload_library, bulk, status, wait_until};
 
@@ -232,7 +234,7 @@ fn unread_messages_count_as_on_redis_for_no_evict_clients_and_without_the_direct
         let (server, mut admin) = start(config, 30, &[]);
         let _paused = receivers(&server, 1, setup);
         burst(&mut admin, PUBLISH, 8000, 4000);
-        assert!(matches!(admin.call(&["SET", "written", "v"]), Reply::Error(text) if text.starts_with("OOM")));
+        assert_matches!(admin.call(&["SET", "written", "v"]), Reply::Error(text) if text.starts_with("OOM"));
         assert_eq!(closed(&mut admin), 0);
     }
 }

@@ -1,5 +1,7 @@
 //! Big arguments and zero-copy replies: clients must see no difference from small values.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, bulk, encode_request, status, wait_until};
 
 #[test]
@@ -305,7 +307,7 @@ fn zadd_to_an_existing_set_does_not_reserve_space_for_every_pair() {
     let pairs = members.iter().flat_map(|member| ["1", member]);
     assert_eq!(client.call(&["ZADD", "z"].into_iter().chain(pairs).collect::<Vec<_>>()), Reply::Int(199));
     let usage = client.call(&["MEMORY", "USAGE", "z"]);
-    assert!(matches!(usage, Reply::Int(..20_000)), "{usage:?}");
+    assert_matches!(usage, Reply::Int(..20_000), "{usage:?}");
 }
 
 fn peak_kb(server: &Server) -> usize {
@@ -476,7 +478,7 @@ fn pipelined_commands_of_mixed_sizes_parse_at_any_read_boundary() {
                 client.send_raw(part);
                 client.wait_until_read();
             }
-            values.iter().for_each(|_| assert!(matches!(client.reply(), Reply::Int(_))));
+            values.iter().for_each(|_| assert_matches!(client.reply(), Reply::Int(_)));
             assert!(client.call(&["GETDEL", "k"]) == bulk(&values.concat()), "in pieces of {piece}");
         }
     }
@@ -605,7 +607,7 @@ fn big_argument_arrives_intact_when_split_across_reads() {
     client.wait_until_read();
     client.send_raw(b"00\r\nTTL l\r\nGET l\r\n");
     assert_eq!(client.reply(), status("OK"));
-    assert!(matches!(client.reply(), Reply::Int(999..=1000)));
+    assert_matches!(client.reply(), Reply::Int(999..=1000));
     assert!(client.reply() == bulk(&value), "GET returned a different value");
     assert_eq!(client.call(&["NOSUCH"]).text().split(' ').next(), Some("ERR"));
 }
@@ -637,7 +639,7 @@ fn assert_large_values_intact(numbers: usize) {
     for wanted in [status("OK"), len.clone(), len.clone(), Reply::Nil, status("OK")] {
         assert_eq!(client.reply(), wanted);
     }
-    assert!(matches!(client.reply(), Reply::Int(999..=1000)));
+    assert_matches!(client.reply(), Reply::Int(999..=1000));
     assert_eq!((client.reply(), client.reply()), (status("OK"), Reply::Int(0)));
     client.send(&["MULTI"]);
     client.send(&["SET", "queued", &value]);

@@ -1,6 +1,7 @@
 //! Clients that read their replies late or never: ordinary ones are treated as on Redis, and the output of the others
 //! keeps the server near `maxmemory`.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use crate::harness::{Client, Reply, Server, TempDir, build_preload_library, bulk, encode_request, status, wait_until};
@@ -440,7 +441,7 @@ fn eviction_of_values_that_unread_replies_refer_to_stops_at_the_allowance() {
     (0..200).for_each(|n| assert_eq!(admin.call(&["SET", &format!("new:{n}"), &page()]), status("OK")));
     let exists: Vec<&str> = ["EXISTS"].into_iter().chain(mget[1..].iter().copied()).collect();
     let left = admin.call(&exists);
-    assert!(matches!(left, Reply::Int(88..)), "{left:?}");
+    assert_matches!(left, Reply::Int(88..), "{left:?}");
 }
 
 #[test]

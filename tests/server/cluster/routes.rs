@@ -1,5 +1,7 @@
 //! Request routing on cluster nodes: redirections, rejected commands, and topology queries.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, bulk, error, free_port, status, wait_until};
 use crate::security::tls;
 use nix::sys::signal::Signal;
@@ -335,7 +337,7 @@ fn topology_commands_work_while_loading() {
         let reply = replica.call(&["CLUSTER", what]);
         assert!(!matches!(reply, Reply::Error(_)), "{what}: {reply:?}");
     }
-    assert!(matches!(replica.call(&["DBSIZE"]), Reply::Error(_)), "loading finished too early for the test");
+    assert_matches!(replica.call(&["DBSIZE"]), Reply::Error(_), "loading finished too early for the test");
 }
 
 /// If CLUSTER RESET were allowed during the load, the replica would forget its master and then still install that

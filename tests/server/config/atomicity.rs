@@ -4,6 +4,7 @@
 //! users, slow log, backlog, files, sockets and process attributes must then be unchanged. The list of parameters comes
 //! from `CONFIG GET *`.
 
+use std::assert_matches;
 use std::net::TcpStream;
 
 use crate::harness::{Client, Reply, Server, bulk, status, stop_listening, wait_until};
@@ -174,7 +175,7 @@ fn config_set_bind_rebinds_the_same_port_and_rolls_back_on_conflict() {
     }
     // Another socket holds the port on a different address, so binding the wildcard address fails.
     let other = std::net::TcpListener::bind(("127.0.0.3", server.port)).unwrap();
-    assert!(matches!(client.call(&["CONFIG", "SET", "bind", "*"]), Reply::Error(_)));
+    assert_matches!(client.call(&["CONFIG", "SET", "bind", "*"]), Reply::Error(_));
     assert_eq!(client.config("bind"), "127.0.0.1");
     assert_eq!(server.client().call(&["ECHO", "still here"]), bulk("still here"));
     stop_listening(other);

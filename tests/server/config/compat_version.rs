@@ -1,5 +1,7 @@
 //! `compat-version`: the reported version, the format of doubles and the wording of ACL errors.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
 const LONG: &str = "0.10000000000000001";
@@ -30,7 +32,7 @@ fn compat_version_selects_the_version_in_info_hello_and_scripts() {
         assert_eq!(client.call(&["FUNCTION", "LOAD", "REPLACE", library]), bulk("lib"));
         assert_eq!(client.call(&["FCALL", "versions", "0"]).list(), [bulk("7.4.0"), bulk(version)]);
     }
-    assert!(matches!(client.call(&["CONFIG", "SET", "compat-version", "9.0"]), Reply::Error(_)));
+    assert_matches!(client.call(&["CONFIG", "SET", "compat-version", "9.0"]), Reply::Error(_));
 }
 
 #[test]

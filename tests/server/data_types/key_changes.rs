@@ -1,5 +1,6 @@
 //! The stream of key changes, observed through DEBUG KEY-MIRROR.
 
+use std::assert_matches;
 use std::process::Command;
 
 use redstart_base::rng::Rng;
@@ -76,7 +77,7 @@ fn key_changes_name_each_key_once_with_the_reason_for_its_removal() {
         ],
     );
     assert_eq!(run(&mut client, "DEBUG KEY-MIRROR STOP"), status("OK"));
-    assert!(matches!(run(&mut client, "DEBUG KEY-MIRROR CHECK"), Reply::Error(_)));
+    assert_matches!(run(&mut client, "DEBUG KEY-MIRROR CHECK"), Reply::Error(_));
 }
 
 #[test]

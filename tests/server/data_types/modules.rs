@@ -2,6 +2,7 @@
 //!
 //! The commands of each family have their own tests.
 
+use std::assert_matches;
 use std::process::Command;
 
 use redstart_base::crc64;
@@ -170,7 +171,7 @@ fn module_values_work_with_the_generic_commands() {
         assert_eq!(call(client, "TYPE @", key), status(type_name));
         assert_eq!(call(client, "OBJECT ENCODING @", key), bulk("raw"));
         assert!(call(client, "DEBUG OBJECT @", key).text().contains(" encoding:raw "));
-        assert!(matches!(call(client, "MEMORY USAGE @", key), Reply::Int(40..100_000)), "{key}");
+        assert_matches!(call(client, "MEMORY USAGE @", key), Reply::Int(40..100_000), "{key}");
         let found = call(client, &format!("SCAN 0 COUNT 100 MATCH @ TYPE {type_name}"), key);
         assert_eq!(found.list()[1].list(), [bulk(key)]);
         let (content, digest) = (call(client, read, key), call(client, "DEBUG DIGEST-VALUE @", key));
@@ -182,7 +183,7 @@ fn module_values_work_with_the_generic_commands() {
         call(client, "EXPIRE @ 9000; RENAME @ other; MOVE other 1; SELECT 1; RENAME other @; MOVE @ 0; SELECT 0", key);
         assert_eq!(call(client, read, key), content, "{key}");
         call(client, write, key);
-        assert!(matches!(call(client, "TTL @", key), Reply::Int(1..)), "a write keeps the TTL of {key}");
+        assert_matches!(call(client, "TTL @", key), Reply::Int(1..), "a write keeps the TTL of {key}");
     }
 }
 
@@ -197,7 +198,7 @@ fn module_values_and_other_types_reject_each_others_commands() {
         }
         let others = CASES.iter().filter(|other| other.type_name != case.type_name).map(|other| other.key);
         for key in others.chain(["string", "list"]) {
-            assert!(matches!(try_call(&mut client, case.write, key), Reply::Error(_)), "{} on {key}", case.write);
+            assert_matches!(try_call(&mut client, case.write, key), Reply::Error(_), "{} on {key}", case.write);
         }
     }
     assert_eq!(state(&mut client), before);

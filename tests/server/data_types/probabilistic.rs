@@ -2,6 +2,8 @@
 //!
 //! tests/commands/probabilistic.txt covers the replies of the commands.
 
+use std::assert_matches;
+
 use redstart_base::rng::Rng;
 
 use crate::harness::{Client, Reply, Server, TempDir, status, wait_until};
@@ -11,7 +13,7 @@ fn run(client: &mut Client, line: &str) -> Reply {
 }
 
 fn assert_error(reply: &Reply, prefix: &str) {
-    assert!(matches!(reply, Reply::Error(text) if text.starts_with(prefix)), "{reply:?} is not {prefix}");
+    assert_matches!(reply, Reply::Error(text) if text.starts_with(prefix), "{reply:?} is not {prefix}");
 }
 
 fn create_sketches(client: &mut Client) {

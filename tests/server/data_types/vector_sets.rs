@@ -1,5 +1,7 @@
 //! Vector sets on a server: replies, replication, restarts and `maxmemory`.
 
+use std::assert_matches;
+
 use redstart_base::rng::Rng;
 
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
@@ -25,7 +27,7 @@ fn write_randomly(client: &mut Client, rng: &mut Rng) {
                 1 => format!("VSETATTR {key} {name} {{\"n\":{}}}", rng.below(4)),
                 _ => format!("VADD {key} {before}{} {name} {after} EF 10", random_vector(rng)),
             };
-            assert!(matches!(run(client, &line), Reply::Int(_)), "{line}");
+            assert_matches!(run(client, &line), Reply::Int(_), "{line}");
         }
     }
 }
@@ -133,7 +135,7 @@ fn vector_set_projection_is_checked_against_maxmemory() {
     let server = Server::with_config("maxmemory 50mb\n");
     let mut client = server.client();
     let reply = client.call(&["VADD", "k", "REDUCE", "10000", "FP32", &"abcd".repeat(10_000), "name"]);
-    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("OOM")), "{reply:?}");
+    assert_matches!(&reply, Reply::Error(text) if text.starts_with("OOM"), "{reply:?}");
     assert_eq!(run(&mut client, "EXISTS k"), Reply::Int(0));
 }
 

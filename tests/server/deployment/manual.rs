@@ -43,8 +43,7 @@ fn transcripts(page: &str) -> Vec<Vec<&str>> {
 /// that equal IDs stay equal. The duration that redis-cli prints after a slow command is dropped.
 fn comparable<'a>(replies: impl Iterator<Item = &'a str>) -> Vec<String> {
     let is_number = |text: &str| text.parse::<f64>().is_ok();
-    let is_duration =
-        |line: &str| line.strip_prefix('(').and_then(|rest| rest.strip_suffix("s)")).is_some_and(is_number);
+    let is_duration = |line: &str| line.strip_circumfix('(', "s)").is_some_and(is_number);
     let is_id =
         |text: &str| text.split_once('-').is_some_and(|(ms, n)| ms.len() == 13 && is_number(ms) && is_number(n));
     let (mut ids, mut lines) = (Vec::new(), Vec::new());

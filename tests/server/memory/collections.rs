@@ -1,5 +1,7 @@
 //! The memory of collections of medium size, and the compatibility of small hashes with long values.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, bulk, encode_request, status, wait_until};
 
 const KEYS: usize = 200;
@@ -83,7 +85,7 @@ fn small_hash_with_a_long_value_is_packed_but_appears_as_a_hashtable() {
         for _ in 0..2 {
             assert_eq!(client.call(&["OBJECT", "ENCODING", "h"]), bulk("hashtable"));
             assert_eq!(client.call(&rdb_type), Reply::Int(RDB_TYPE_HASH));
-            assert!(matches!(client.call(&["MEMORY", "USAGE", "h"]), Reply::Int(bytes) if bytes < len as i64 + 160));
+            assert_matches!(client.call(&["MEMORY", "USAGE", "h"]), Reply::Int(bytes) if bytes < len as i64 + 160);
             assert!(client.call(&["DEBUG", "HTSTATS-KEY", "h"]).text().contains("number of elements: 2"));
             assert_eq!(client.call(&["HSCAN", "h", "0"]).list()[1].list(), ["id", "1", "data", &long].map(bulk));
             assert_eq!(client.call(&["DEBUG", "RELOAD"]), status("OK"));

@@ -1,6 +1,8 @@
 //! `maxmemory`: every policy keeps memory within the limit under churn, and writes are rejected when nothing can be
 //! evicted.
 
+use std::assert_matches;
+
 use crate::harness::{
     Client, Reply, Server, TempDir, build_preload_library, bulk, encode_request, error, status, wait_until,
 };
@@ -440,7 +442,7 @@ fn pipelined_commands_do_not_each_evict_for_the_same_excess() {
         let pipeline = format!("{cause}{}", "DBSIZE\r\n".repeat(200));
         client.send_raw(pipeline.as_bytes());
         let last = pipeline.lines().map(|_| client.reply()).collect::<Vec<_>>().pop();
-        assert!(matches!(last, Some(Reply::Int(19_800..))), "{cause}: {last:?}");
+        assert_matches!(last, Some(Reply::Int(19_800..)), "{cause}: {last:?}");
         let limit = info_number(&mut client, "maxmemory");
         wait_until("eviction to catch up", || info_number(&mut client, "used_memory") < limit + 100_000);
     }

@@ -1,5 +1,6 @@
 //! A slow disk, flushes and snapshots: the server stays within its memory limit and returns what it no longer needs.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -157,7 +158,7 @@ fn promotion_frees_the_expiry_records_of_a_writable_replica_in_the_background() 
     assert_eq!(client.call(&["SET", "local", "v", "EX", "1000"]), status("OK"));
     assert_eq!(client.call(&["REPLICAOF", "NO", "ONE"]), status("OK"));
     wait_until("the records to be freed", || number(&mut client, "lazyfreed_objects") == 1);
-    assert!(matches!(client.call(&["TTL", "local"]), Reply::Int(1..)));
+    assert_matches!(client.call(&["TTL", "local"]), Reply::Int(1..));
 }
 
 #[test]
@@ -170,7 +171,7 @@ fn lowering_maxmemory_during_a_save_keeps_keys() {
         client.call(&["CONFIG", "SET", "maxmemory", "4mb"]);
         wait_until("eviction to end", || number(&mut client, "used_memory") <= 4 * MB + 100_000);
         assert_eq!(client.call(&["SET", "one-more", "v"]), status("OK"));
-        assert!(matches!(client.call(&["DBSIZE"]), Reply::Int(5000..)), "{policy}");
+        assert_matches!(client.call(&["DBSIZE"]), Reply::Int(5000..), "{policy}");
     }
 }
 

@@ -1,5 +1,7 @@
 //! HOTKEYS: the life of a session, the accounting of calls to keys, sampling and slots.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
 fn run(client: &mut Client, command: &str) -> Reply {
@@ -43,7 +45,7 @@ fn hotkeys_session_starts_stops_and_resets() {
 
     run(client, "HELLO 3");
     run(client, "HOTKEYS START METRICS 1 NET DURATION 1");
-    assert!(matches!(run(client, "HOTKEYS GET").list(), [Reply::Map(_)]));
+    assert_matches!(run(client, "HOTKEYS GET").list(), [Reply::Map(_)]);
     wait_until("the session stops", || number(client, "tracking-active") == 0);
     assert!(number(client, "collection-duration-ms") >= 1000);
 }

@@ -1,5 +1,7 @@
 //! INFO sections, fields and counters, and COMMAND introspection.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, bulk, status};
 
 fn section_names(client: &mut Client, sections: &[&str]) -> Vec<String> {
@@ -68,7 +70,7 @@ fn availability_zone_is_reported_when_set() {
     assert!(!client.call(&["INFO", "server"]).text().contains("availability_zone"));
     assert_eq!(client.call(&["CONFIG", "SET", "availability-zone", "eu-1a"]), status("OK"));
     assert_eq!(client.info("availability_zone"), "eu-1a");
-    assert!(matches!(client.call(&["CONFIG", "SET", "availability-zone", "a\r\nrole:x"]), Reply::Error(_)));
+    assert_matches!(client.call(&["CONFIG", "SET", "availability-zone", "a\r\nrole:x"]), Reply::Error(_));
 }
 
 #[test]
@@ -239,7 +241,7 @@ fn expired_fields_and_checked_payloads_are_counted() {
     assert_eq!(client.call(&["HLEN", "h"]), Reply::Int(1));
     assert_eq!(client.info("dump_payload_sanitizations"), "0");
     // A wrong checksum is detected before the payload is sanitized.
-    assert!(matches!(client.call(&["RESTORE", "k", "0", "0123456789abcdef"]), Reply::Error(_)));
+    assert_matches!(client.call(&["RESTORE", "k", "0", "0123456789abcdef"]), Reply::Error(_));
     assert_eq!(client.info("dump_payload_sanitizations"), "0");
     let Reply::Bulk(payload) = client.call(&["DUMP", "h"]) else { panic!("a payload") };
     let head = format!("*4\r\n$7\r\nRESTORE\r\n$1\r\nk\r\n$1\r\n0\r\n${}\r\n", payload.len());

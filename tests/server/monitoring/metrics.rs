@@ -1,5 +1,7 @@
 //! `metrics-port`: the metrics, the probes, the limits on HTTP connections, and changes at runtime.
 
+use std::assert_matches;
+
 use crate::cluster::admin::fixture::{SHORT_TIMEOUT, form};
 use crate::fixtures::nodes::Node;
 use crate::harness::{Client, Reply, Server, TempDir, binary, cluster_ports, free_port, run, status, wait_until};
@@ -217,7 +219,7 @@ fn metrics_show_a_busy_script_or_function_while_the_server_stays_ready() {
         (0..50).for_each(|_| assert_eq!(busy(), Some(1.0)));
         assert!(http.is_ready());
         call_ok(&mut admin, kill);
-        assert!(matches!(runner.reply(), Reply::Error(_)));
+        assert_matches!(runner.reply(), Reply::Error(_));
         wait_until("the end of the script", || busy() == Some(0.0));
     }
 }

@@ -1,6 +1,7 @@
 //! `redis-cli --migrate-from --follow` cuts over only on request, outlasts ordinary events on both sides, and does not
 //! disturb the clients of the source.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -62,7 +63,7 @@ fn follow_copies_once_and_cuts_over_at_the_word() {
         let output = cut_over(following);
         [method, "Lag: ", "Expected pause: "].iter().for_each(|text| assert_says(&output, 0, text));
         assert_eq!(output.out.matches("Copying").count(), 1, "{output:?}");
-        assert!(matches!(source.client().call(&["INCR", "late"]), Reply::Error(_)));
+        assert_matches!(source.client().call(&["INCR", "late"]), Reply::Error(_));
         assert_eq!(target.client().call(&["INCR", "late"]), Reply::Int(2));
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! `scripts/check-migration` runs it against Redis and Valkey.
 
+use std::assert_matches;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -433,7 +434,7 @@ fn migration_keeps_ttls_if_the_clocks_differ() {
     let mut client = target.client();
     assert_eq!(client.call(&["HGET", "hash", "f"]), bulk("v"));
     for ttl in [client.call(&["TTL", "key"]), client.call(&["HTTL", "hash", "FIELDS", "1", "f"]).list()[0].clone()] {
-        assert!(matches!(ttl, Reply::Int(1..=1001)), "{ttl:?}");
+        assert_matches!(ttl, Reply::Int(1..=1001), "{ttl:?}");
     }
 }
 
@@ -563,7 +564,7 @@ fn source_that_hides_its_persistence_becomes_read_only_and_keeps_its_data() {
         "a replica without a master",
     );
     assert_eq!(source.client().info("master_port"), "0");
-    assert!(matches!(source.client().call(&["SET", "late", "1"]), Reply::Error(_)));
+    assert_matches!(source.client().call(&["SET", "late", "1"]), Reply::Error(_));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `redis-cli --migrate-from` with a source before Redis 6.0. No package has such a release, so a relay makes a
 //! Redstart server look like one.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, mpsc};
@@ -98,7 +99,7 @@ fn ttl_survives_an_incrbyfloat_that_is_replicated_as_set() {
     let relay = relay_with_late_write(&source, "SET reset 0; INCRBYFLOAT balance 1.5", &["SET", "balance", "2.5"]);
     assert_says(&migrate(target.port, relay, &["--cutover"]), 0, "has another password");
     assert_eq!(target.client().call(&["GET", "balance"]), bulk("2.5"));
-    assert!(matches!(target.client().call(&["TTL", "balance"]), Reply::Int(9000..=10000)));
+    assert_matches!(target.client().call(&["TTL", "balance"]), Reply::Int(9000..=10000));
     assert_eq!(target.client().call(&["TTL", "reset"]), Reply::Int(-1));
 }
 
@@ -143,7 +144,7 @@ fn wrong_ttl_is_corrected_by_the_comparison() {
         true
     });
     assert_says(&migrate(target.port, relay, &[]), 0, "TTLs are copied again");
-    assert!(matches!(target.client().call(&["TTL", "session"]), Reply::Int(9000..=10000)));
+    assert_matches!(target.client().call(&["TTL", "session"]), Reply::Int(9000..=10000));
 }
 
 #[test]
@@ -154,7 +155,7 @@ fn ttl_that_arrives_after_a_stall_is_corrected_while_following() {
     let following = follow(target.port, start_relay(source.port, vec![replacement], FENCE, |_| true), &[]);
     run(&mut source.client(), "MULTI; SET session 1 EX 10000; PUBLISH channel @; DEBUG SLEEP 1; EXEC", &message);
     assert_says(&cut_over(following), 0, "TTLs are copied again");
-    assert!(matches!(target.client().call(&["TTL", "session"]), Reply::Int(9000..=10000)));
+    assert_matches!(target.client().call(&["TTL", "session"]), Reply::Int(9000..=10000));
 }
 
 #[test]

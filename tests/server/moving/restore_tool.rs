@@ -1,5 +1,6 @@
 //! `redis-cli --restore-from`, and `--cluster backup --cluster-consistent`, whose files it restores.
 
+use std::assert_matches;
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -182,7 +183,7 @@ fn restore_stops_before_the_target_evicts_and_can_be_run_again() {
     for options in [&["--dry-run"][..], &[]] {
         assert_says(&restore(target.port, &dir, options), 1, "too close to its maxmemory");
     }
-    assert!(matches!(size(&target), Reply::Int(100..1000)));
+    assert_matches!(size(&target), Reply::Int(100..1000));
     assert_eq!(client.info("evicted_keys"), "0");
     run(client, "CONFIG SET maxmemory 0", "");
     assert_says(&restore(target.port, &dir, &[]), 0, "equal, 0 different");
@@ -245,7 +246,7 @@ fn consistent_backup_shows_one_instant() {
     assert_says(&output, 0, "The writes were paused");
     assert_says(&restore(target.port, &dir, &[]), 0, "Keys: 2 restored");
     let counter = |key| target.client().call(&["GET", key]).text().parse::<i64>().unwrap();
-    assert!(matches!(counter("{b}") - counter("{a}"), 0 | 1));
+    assert_matches!(counter("{b}") - counter("{a}"), 0 | 1);
 
     assert_says(&back_up(&cluster, &dir, "60"), 1, "already has snapshots");
     cluster[0].ok("SAVE");

@@ -2,6 +2,8 @@
 //!
 //! Covers only what needs a real process. The unit tests of `aof` cover the file formats.
 
+use std::assert_matches;
+
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{
     Client, READY, Reply, Server, TempDir, binary, build_preload_library, bulk, encode_request, run, status, wait_until,
@@ -129,7 +131,7 @@ fn rewrite_without_preamble_keeps_pending_entries_of_deleted_messages() {
         }
     }
     let expected = cases.map(|key| stream_state(&mut client, key));
-    assert!(matches!(client.call(&["BGREWRITEAOF"]), Reply::Status(_)));
+    assert_matches!(client.call(&["BGREWRITEAOF"]), Reply::Status(_));
     wait_until("the rewrite", || client.info("aof_rewrite_in_progress") == "0");
     assert_eq!(client.info("aof_last_bgrewrite_status"), "ok");
     for program in [Some(binary()), redis7_binary("redis-server")].into_iter().flatten() {
@@ -537,6 +539,6 @@ fn appendonly_no_starts_next_to_an_unreadable_aof_directory() {
         assert!(server.log().contains("Starting anyway, because appendonly is no"));
         let mut client = server.client();
         assert_eq!(client.call(&["SAVE"]), status("OK"));
-        assert!(matches!(client.call(&["CONFIG", "SET", "appendonly", "yes"]), Reply::Error(_)));
+        assert_matches!(client.call(&["CONFIG", "SET", "appendonly", "yes"]), Reply::Error(_));
     }
 }

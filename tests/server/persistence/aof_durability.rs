@@ -3,6 +3,7 @@
 //! These tests enable, disable, move and rewrite the AOF, or stop the server, at the worst moment. The unit tests of
 //! `aof::journal` cover all orderings of these events.
 
+use std::assert_matches;
 use std::fs;
 use std::path::Path;
 
@@ -233,7 +234,7 @@ fn superseded_bgsave_does_not_reset_the_dirty_counter() {
         let mut client = server.client();
         let many = "SET key value\r\n".repeat(500);
         client.send_raw(format!("{many}BGSAVE\r\nDEBUG SLEEP 0.3\r\n{superseding_command}\r\n{many}").as_bytes());
-        (0..1003).for_each(|_| assert!(matches!(client.reply(), Reply::Status(_))));
+        (0..1003).for_each(|_| assert_matches!(client.reply(), Reply::Status(_)));
         wait_until("the child to be gone", || client.info("rdb_bgsave_in_progress") == "0");
         let unsaved: usize = client.info("rdb_changes_since_last_save").parse().unwrap();
         assert!(unsaved >= 500, "{superseding_command}: {unsaved}");

@@ -3,6 +3,7 @@
 //! The full disk is a 1 MB tmpfs in a private mount namespace, which needs root and `unshare`. An `LD_PRELOAD` library,
 //! built with `cc`, makes fsync fail with EIO. If a prerequisite is missing, the test reports the skip and passes.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -232,7 +233,7 @@ fn replica_retries_aof_creation_and_rejects_writes_once_promoted() {
     wait_until("the full sync", || client.info("master_link_status") == "up");
     assert_eq!(client.call(&["PING"]), status("PONG"), "a replica keeps serving, because its master has the data");
     let again = ["CONFIG", "SET", "appendonly", "yes"];
-    assert!(matches!(client.call(&again), Reply::Error(_)), "CONFIG SET must retry immediately and fail");
+    assert_matches!(client.call(&again), Reply::Error(_), "CONFIG SET must retry immediately and fail");
     drop(master);
     client.call(&["REPLICAOF", "NO", "ONE"]);
     let refused = client.call(&["SET", "new", "1"]).text();

@@ -1,5 +1,7 @@
 //! The replies to the commands whose AOF append fails, under each `appendfsync` policy.
 
+use std::assert_matches;
+
 use nix::sys::signal::Signal;
 
 use crate::harness::{Client, Reply, Server, TempDir, build_preload_library, bulk, encode_request, status, wait_until};
@@ -18,7 +20,7 @@ fn pipeline(commands: &[&[&str]]) -> Vec<u8> {
 #[track_caller]
 fn assert_not_on_disk(reply: Reply) {
     let is_refused = |text: &str| text.starts_with("MISCONF") && text.ends_with("Do not retry it");
-    assert!(matches!(&reply, Reply::Error(text) if is_refused(text)), "{reply:?}");
+    assert_matches!(&reply, Reply::Error(text) if is_refused(text), "{reply:?}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! RDB compatibility: files from other Redis releases load, and Redis can load the files that Redstart writes.
 
+use std::assert_matches;
 use std::fs;
 use std::io::Write;
 use std::process::Command;
@@ -85,7 +86,7 @@ fn elements_with_an_ambiguous_back_length_are_saved_outside_listpacks() {
     client.call(&["HSET", "hash", "f", &value]);
     client.call(&["ZADD", "zset", "1.5", &value, "2", "m"]);
     for (key, rdb_type) in [("short", 1), ("long", 1), ("ordinary", 18), ("hash", 4), ("zset", 5)] {
-        assert!(matches!(client.call(&["DUMP", key]), Reply::Bulk(payload) if payload[0] == rdb_type), "{key}");
+        assert_matches!(client.call(&["DUMP", key]), Reply::Bulk(payload) if payload[0] == rdb_type, "{key}");
     }
     let digest = client.call(&["DEBUG", "DIGEST"]);
     assert_eq!(client.call(&["DEBUG", "RELOAD"]), status("OK"));
@@ -254,7 +255,7 @@ fn new_data_types_of_redis_8_12_are_refused_by_name() {
         let output = startup_error(with_snapshot(17, &[KEY, &[code], b"\x05flags\x01x"]));
         assert!(output.contains(&format!("key 'flags': the value is {name}")), "{output}");
         let reply = restore(&server, "flags", &[code, 1, b'x']);
-        assert!(matches!(&reply, Reply::Error(text) if text.contains(name)), "{reply:?}");
+        assert_matches!(&reply, Reply::Error(text) if text.contains(name), "{reply:?}");
     }
     let output = startup_error(with_snapshot(18, &[KEY, b"\x63\x06future\x01x"]));
     assert!(output.contains("key 'future': record type 99 is unknown"), "{output}");

@@ -4,6 +4,7 @@
 //! The library in `disk_errors.rs` makes fsync slow, makes it fail, or logs its progress. The tests use several
 //! clients, because the server handles a single client without the writer thread.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -221,7 +222,7 @@ fn reply_waits_for_its_batch_after_an_error_has_replaced_a_long_reply() {
         writers.iter_mut().for_each(|writer| assert_eq!(writer.reply(), status("OK")));
         fs::write(&refuse, "").unwrap();
         let reply = client.call(command);
-        assert!(matches!(&reply, Reply::Error(text) if text.contains("not on disk yet")), "{command:?}: {reply:?}");
+        assert_matches!(&reply, Reply::Error(text) if text.contains("not on disk yet"), "{command:?}: {reply:?}");
         fs::remove_file(&refuse).unwrap();
     }
 }

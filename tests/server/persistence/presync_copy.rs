@@ -1,5 +1,6 @@
 //! `presync-copy-seconds`: the files that a full sync replaces. `cluster::admin::recovery` has the cluster test.
 
+use std::assert_matches;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -359,7 +360,7 @@ fn presync_copy_stays_if_its_removal_would_free_no_space() {
         send(Client::connect(server.port), "SET key old");
         replace_data(server.port, &empty);
         send(Client::connect(server.port), &format!("CONFIG SET dir {small};SETRANGE key 2000000 x"));
-        assert!(matches!(client.call(&["SAVE"]), Reply::Error(_)));
+        assert_matches!(client.call(&["SAVE"]), Reply::Error(_));
         assert!(!dir.read("log").contains("the pre-sync copy"), "{}", dir.read("log"));
     }
 }

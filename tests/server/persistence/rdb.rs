@@ -3,6 +3,8 @@
 //! Covers behaviour that needs real processes: forked children, signals and the files left on disk. The `rdb` tests
 //! cover the file format.
 
+use std::assert_matches;
+
 use crate::fixtures::huge_pages::wait_for_huge_pages;
 use crate::harness::{Client, READY, Reply, Server, TempDir, bulk, error, free_port, run, status, wait_until};
 use nix::sys::signal::{Signal, kill};
@@ -77,7 +79,7 @@ fn saved_data_survives_a_crash() {
     client.call(&["SELECT", "0"]);
     let expire_at = client.call(&["PEXPIRETIME", "late"]);
     assert_eq!(client.call(&["SAVE"]), status("OK"));
-    assert!(matches!(client.call(&["LASTSAVE"]), Reply::Int(seconds) if seconds > 1_700_000_000));
+    assert_matches!(client.call(&["LASTSAVE"]), Reply::Int(seconds) if seconds > 1_700_000_000);
     client.call(&["SET", "unsaved", "z"]);
 
     let server = start(server.into_dir(), NO_SAVE_POINTS);
@@ -267,7 +269,7 @@ fn clients_get_replies_during_rdb_load() {
     let mut client = server.client();
     assert_eq!(client.call(&["GET", "key:1"]), error(LOADING));
     assert_eq!(client.call(&["PING"]), error(LOADING));
-    assert!(matches!(client.call(&["LASTSAVE"]), Reply::Int(_)));
+    assert_matches!(client.call(&["LASTSAVE"]), Reply::Int(_));
     // Short-lived connections must not disturb the load.
     (0..5).for_each(|_| drop(server.client()));
     wait_until("the end of loading", || client.call(&["GET", "key:1"]) == bulk(&"x".repeat(100)));
@@ -370,7 +372,7 @@ fn access_frequencies_survive_a_restart() {
     client.call(&["SET", "idle", "1"]);
     (0..50).for_each(|_| assert_eq!(client.call(&["GET", "busy"]), bulk("1")));
     let busy = client.call(&["OBJECT", "FREQ", "busy"]);
-    assert!(matches!(busy, Reply::Int(50..=60)), "{busy:?}");
+    assert_matches!(busy, Reply::Int(50..=60), "{busy:?}");
     assert_eq!(client.call(&["SAVE"]), status("OK"));
     let server = start(server.into_dir(), &lfu);
     let mut client = server.client();

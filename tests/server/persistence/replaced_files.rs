@@ -3,6 +3,7 @@
 //!
 //! An `LD_PRELOAD` library traces the file operations, and makes one of them report an error.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -296,7 +297,7 @@ fn save_that_fails_after_its_rename_still_supersedes_a_disabled_aof() {
     let server = control.start(TempDir::new(), ON);
     send(server.client(), "INCR count;CONFIG SET appendonly no;INCR count;SAVE;INCR count;SET other 1");
     control.dir.write("fault", "0 1 rename */dump.rdb");
-    assert!(matches!(server.client().call(&["SAVE"]), Reply::Error(_)));
+    assert_matches!(server.client().call(&["SAVE"]), Reply::Error(_));
     assert_restart_has_count(server, "3");
 }
 

@@ -1,6 +1,7 @@
 //! Commands of other servers give the data that they gave there: the scripts and consumer groups of old releases in an
 //! AOF or a replication stream, and the REPLAY command.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 
@@ -148,7 +149,7 @@ fn replay_rejects_what_it_may_not_or_cannot_apply() {
     ];
     for command in commands {
         let reply = client.call(&[&["REPLAY", "0"], command].concat());
-        assert!(matches!(reply, Reply::Error(_)), "{command:?}: {reply:?}");
+        assert_matches!(reply, Reply::Error(_), "{command:?}: {reply:?}");
     }
     assert_eq!(client.call(&["REPLAY", "0", "EVAL", "error('there too')", "0"]), Reply::Int(0));
     client.call(&["REPLAY", "0", "BLPOP", "list", "0"]);

@@ -2,6 +2,7 @@
 //!
 //! The tests mock the master and send the commands that those servers send.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
 
@@ -215,7 +216,7 @@ fn replica_creates_the_search_index_of_a_slot_import_unless_it_has_one() {
     master.send(&[b"_FT._RESTOREIFNX", b"SCHEMA", b"26", &renamed[..]]);
     master.run(&mut replica, &["HSET other n 1 g x"]);
     for command in [&["PING"][..], &["DEBUG", "LOADAOF"]] {
-        assert!(matches!(replica.call(command), Reply::Status(_)));
+        assert_matches!(replica.call(command), Reply::Status(_));
         let reply = replica.call(&["FT.SEARCH", "a", "@n:[1 1] @g:{x}", "NOCONTENT"]);
         assert_eq!(reply.list(), [Reply::Int(1), bulk("d")]);
     }

@@ -1,5 +1,7 @@
 //! A master that restarts with older data than its replica copies the data back, if no sentinel replaces it.
 
+use std::assert_matches;
+
 use nix::sys::signal::Signal;
 
 use super::crashed_master::{add_replica, has_new_key, pair, wait_for_sync, wait_until_behind, watch};
@@ -55,7 +57,7 @@ fn master_copies_the_data_back_if_the_sentinels_do_not_act() {
     master.ok("CONFIG SET repl-timeout 3");
     wait_until("the grace period", || master.log().contains("No sentinel has replaced this master"));
     for command in ["PING", "SET a 1"] {
-        assert!(matches!(master.run(command), Reply::Error(text) if text.starts_with("LOADING")), "{command}");
+        assert_matches!(master.run(command), Reply::Error(text) if text.starts_with("LOADING"), "{command}");
     }
     wait_until("the copy", || has_new_key(&master));
 }

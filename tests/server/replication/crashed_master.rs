@@ -1,5 +1,6 @@
 //! A master that restarts with older data than its replica: when sentinels replace it, and when it stays in charge.
 
+use std::assert_matches;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 
@@ -95,7 +96,7 @@ fn master_that_is_behind_serves_nothing_until_an_administrator_puts_it_in_charge
     master.ok(&format!("REPLICAOF 127.0.0.1 {}", master.port));
     master.ok("REPLICAOF NO ONE");
     for (command, code) in [("PING", "BEHIND"), ("GET old", "LOADING"), ("SET a 1", "LOADING"), ("SAVE", "LOADING")] {
-        assert!(matches!(master.run(command), Reply::Error(text) if text.starts_with(code)), "{command}");
+        assert_matches!(master.run(command), Reply::Error(text) if text.starts_with(code), "{command}");
     }
     assert!(has_new_key(&replica));
 

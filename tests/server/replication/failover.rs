@@ -1,5 +1,7 @@
 //! FAILOVER leaves one master, even if the target's reply is lost.
 
+use std::assert_matches;
+
 use crate::harness::{Reply, Server, status, wait_until};
 
 #[test]
@@ -13,6 +15,6 @@ fn target_accepts_a_repeated_request_only_if_it_has_the_writes() {
     let byte: i64 = client.info("second_repl_offset").parse().unwrap();
     let request = |id: &str, byte: i64| target.client().call(&["PSYNC", id, &byte.to_string(), "FAILOVER"]);
     assert_eq!(request(&id, byte), status("CONTINUE"));
-    assert!(matches!(request(&id, byte + 1), Reply::Error(_)));
-    assert!(matches!(request(&"1".repeat(40), byte), Reply::Error(_)));
+    assert_matches!(request(&id, byte + 1), Reply::Error(_));
+    assert_matches!(request(&"1".repeat(40), byte), Reply::Error(_));
 }

@@ -2,6 +2,7 @@
 //!
 //! The unit tests in `script` cover the internals of the engine.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use crate::harness::{Client, Reply, Server, TempDir, bulk, encode_request, error, status, wait_until};
@@ -324,7 +325,7 @@ fn scripts_with_very_many_values_do_not_crash_server() {
     let Reply::Error(text) = eval(&mut client, &(list(8000) + "return redis.call(unpack(t))")) else { panic!() };
     assert!(text.starts_with("ERR user_script:1: too many results to unpack script: "), "{text}");
     let ignored = list(7900) + "return {redis.sha1hex(unpack(t)), 1}";
-    assert!(matches!(eval(&mut client, &ignored), Reply::Error(_)));
+    assert_matches!(eval(&mut client, &ignored), Reply::Error(_));
     for (kind, per) in [("map", 2), ("set", 1)] {
         let made = format!("local t = {{}} for i = 1, 20000 do t['v' .. i] = 'x' end return {{{kind} = t}}");
         let Reply::Array(values) = eval(&mut client, &made) else { panic!("{kind}") };
@@ -360,7 +361,7 @@ fn scripts_with_very_many_values_do_not_crash_server() {
         // The arguments total more than 4 GB, although they share one 32 MB string in Lua.
         "local s, t = string.rep('x', 2^25), {} for i = 1, 130 do t[i] = s end return redis.call('DEL', unpack(t))",
     ] {
-        assert!(matches!(eval(&mut client, code), Reply::Error(_)), "{code}");
+        assert_matches!(eval(&mut client, code), Reply::Error(_), "{code}");
         assert_eq!(client.call(&["PING"]), status("PONG"), "{code}");
     }
 }

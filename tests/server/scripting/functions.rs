@@ -3,6 +3,8 @@
 //! The first two tests also pass on Redis 7.0.15 (`REDSTART_TEST_SERVER`). The function registry and the dump payload
 //! have their own unit tests.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
 const CONFIG: &str = "save \"\"\nenable-debug-command local\n";
@@ -224,7 +226,7 @@ fn function_stats_and_kill_work_during_a_slow_function() {
     let running = stats.list()[1].list();
     assert_eq!(running[1], bulk("spin"));
     assert_eq!(running[3], Reply::Array(vec![bulk("FCALL"), bulk("spin"), bulk("0")]));
-    assert!(matches!(client.call(&["SCRIPT", "KILL"]), Reply::Error(text) if text.starts_with("BUSY")));
+    assert_matches!(client.call(&["SCRIPT", "KILL"]), Reply::Error(text) if text.starts_with("BUSY"));
     assert_eq!(client.call(&["FUNCTION", "KILL"]), status("OK"));
     assert!(caller.reply().text().contains("Script killed by user with SCRIPT KILL"));
     wait_until("the server to accept commands again", || client.call(&["PING"]) == status("PONG"));

@@ -1,5 +1,7 @@
 //! The guards of the Lua sandbox: what reaches the compiler, and what one script can leave for the next.
 
+use std::assert_matches;
+
 use super::eval::{eval, results};
 use crate::harness::{Reply, Server, bulk, wait_until};
 
@@ -175,7 +177,7 @@ fn sandbox_keeps_no_state_between_scripts() {
         "getmetatable(_G).__index = {left = 1}",
         "coroutine.wrap(function() left = 1 end)()",
     ] {
-        assert!(matches!(eval(&mut client, script), Reply::Error(_)), "{script}");
+        assert_matches!(eval(&mut client, script), Reply::Error(_), "{script}");
     }
     assert_eq!(eval(&mut client, "return {rawget(_G, 'left'), redis.left}"), Reply::Array(vec![]));
     let gone = "local n = 0 for _, name in pairs({'dofile', 'loadfile', 'print', 'io', 'debug', 'require', \

@@ -1,5 +1,7 @@
 //! Search in Chinese text: segmentation of documents and queries, old snapshots, replicas, and the cost of the dictionary.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, TempDir, binary, status, wait_until};
 
 const CONFIG: &str = "save \"\"\nrepl-diskless-sync-delay 0\nsearch-timeout 0\n";
@@ -134,7 +136,7 @@ fn search_chinese_index_finds_words_inside_sentences() {
     assert_eq!(client.call(&["FT.SYNUPDATE", "i", "g", "耳机", "耳麦"]), status("OK"));
     assert_eq!(found(client, "蓝牙耳麦", &[]), "1");
     let reply = client.call(&["FT.SEARCH", "i", &"耳机".repeat(100_001)]);
-    assert!(matches!(&reply, Reply::Error(text) if text.contains("operands")), "{reply:?}");
+    assert_matches!(&reply, Reply::Error(text) if text.contains("operands"), "{reply:?}");
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod redisearch;
 mod shortcuts;
 mod syntax;
 
+use std::assert_matches;
 use std::process::Command;
 
 use redstart_base::rng::Rng;
@@ -65,7 +66,7 @@ fn fill(client: &mut Client, count: usize) {
             requests.extend(encode_request(&["HSET", &key, "t", &text, "g", &tag, "n", &n.to_string(), "v", &vector]));
         }
         client.send_raw(&requests);
-        batch.iter().for_each(|_| assert!(matches!(client.reply(), Reply::Int(_))));
+        batch.iter().for_each(|_| assert_matches!(client.reply(), Reply::Int(_)));
     }
 }
 

@@ -6,6 +6,8 @@
 
 mod databases;
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, TempDir, bulk, error, run, status, wait_until};
 
 const NO_KEY: &str = "NOPERM this user has no permissions to access one of the keys used as arguments";
@@ -69,7 +71,7 @@ fn pfmerge_without_a_source_obeys_key_permissions() {
     let mut bob = login(&server, "bob", "pw");
     ok(&mut bob, "PFMERGE own");
     assert_eq!(call(&mut bob, "PFMERGE other"), error(NO_KEY));
-    assert!(matches!(call(&mut bob, "EVAL redis.call('pfmerge','other') 0"), Reply::Error(_)));
+    assert_matches!(call(&mut bob, "EVAL redis.call('pfmerge','other') 0"), Reply::Error(_));
     assert_eq!(call(&mut server.client(), "EXISTS other"), Reply::Int(0));
 }
 
@@ -541,7 +543,7 @@ fn hello_uses_the_last_auth_and_setname_and_changes_nothing_on_error() {
         "HELLO 2 AUTH two pw SETNAME c SETNAME c\u{fc}",
         "HELLO 9 AUTH two pw",
     ] {
-        assert!(matches!(call(&mut client, refused), Reply::Error(_)), "{refused}");
+        assert_matches!(call(&mut client, refused), Reply::Error(_), "{refused}");
         assert_eq!(identity(&mut client), ("one".to_owned(), "b".to_owned()), "{refused}");
     }
 }

@@ -1,5 +1,7 @@
 //! Extreme sizes and counts in the arguments of stream and module commands. docs/advisories.md names these tests.
 
+use std::assert_matches;
+
 use crate::harness::{Client, Reply, Server, bulk, status};
 
 const HUGE: i64 = i64::MAX;
@@ -11,7 +13,7 @@ fn run(client: &mut Client, command: &str) -> Reply {
 #[track_caller]
 fn assert_refused(client: &mut Client, command: &str, reason: &str) {
     let reply = run(client, command);
-    assert!(matches!(&reply, Reply::Error(text) if text.contains(reason)), "{command}: {reply:?}");
+    assert_matches!(&reply, Reply::Error(text) if text.contains(reason), "{command}: {reply:?}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Guards against classes of `docs/advisories.md` that concern listeners, the protocol and replication.
 
+use std::assert_matches;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -86,7 +87,7 @@ fn script_error_with_line_breaks_is_one_reply() {
     for text in [r"'ERR a\r\n+b'", r"'ERR a\0\r\n+b'"] {
         for code in ["return redis.error_reply(@)", "return redis.status_reply(@)", "error(@)", "error({err = @})"] {
             let reply = client.call(&["EVAL", &code.replace('@', text), "0"]);
-            assert!(matches!(reply, Reply::Error(_) | Reply::Status(_)), "{code}: {reply:?}");
+            assert_matches!(reply, Reply::Error(_) | Reply::Status(_), "{code}: {reply:?}");
             assert_eq!(client.call(&["PING"]), status("PONG"), "{code} with {text}");
         }
     }

@@ -9,6 +9,7 @@
 //! - `sealed.key` and `sealed-des3.key` are the server's key, encrypted with the password `sesame`.
 //! - `root` signed `middle`, which signed `leaf`.
 
+use std::assert_matches;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -176,8 +177,7 @@ fn tls_reload_applies_valid_files_and_rejects_invalid_ones() {
 
     let refused = |client: &mut Client, name: &str, value: &str| {
         let answer = client.call(&["CONFIG", "SET", name, value]);
-        assert!(
-            matches!(&answer, Reply::Error(text) if text.contains("Unable to update TLS configuration")),
+        assert_matches!(&answer, Reply::Error(text) if text.contains("Unable to update TLS configuration"),
             "{answer:?}"
         );
     };
@@ -186,7 +186,7 @@ fn tls_reload_applies_valid_files_and_rejects_invalid_ones() {
     refused(&mut client, "tls-ciphers", "AES128-SHA256");
     refused(&mut client, "tls-protocols", "TLSv1.1");
     let change = ["CONFIG", "SET", "tls-cert-file", &file("server.crt"), "tls-key-file", &file("sealed.key")];
-    assert!(matches!(client.call(&change), Reply::Error(_)));
+    assert_matches!(client.call(&change), Reply::Error(_));
     assert_eq!(client.call(&[&change[..], &["tls-key-file-pass", "sesame"]].concat()), status("OK"));
     assert!(can_ping(port, "client"));
 }

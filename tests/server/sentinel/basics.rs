@@ -4,6 +4,8 @@
 //! The unit tests of the Sentinel core cover the decision logic. `failover_works_in_mixed_redis_and_redstart_groups`
 //! includes Redis 7.0.15 processes.
 
+use std::assert_matches;
+
 use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{
     Client, Reply, Server, TEST_TIMEOUT, TempDir, binary, bulk, encode_request, error, free_port, poll_until, run,
@@ -543,7 +545,7 @@ fn lease_clock_includes_time_in_system_suspend() {
     let server = server.unwrap_or_else(|(_, ended)| panic!("no server: {}", ended.output));
     let reply = server.client().call(&["FAILOVER", "LEASE", "unknown"]);
     let now = reply.list()[0].clone();
-    assert!(matches!(now, Reply::Int(ms) if ms > AHEAD_S * 1_000), "{now:?}");
+    assert_matches!(now, Reply::Int(ms) if ms > AHEAD_S * 1_000, "{now:?}");
 }
 
 /// Gives a master a write lease that is still valid, but which the sentinels are late to renew. `replica` is the address

@@ -1,5 +1,6 @@
 //! A master that stops cleanly is replaced automatically only by a replica that has all its writes.
 
+use std::assert_matches;
 use std::process::Command;
 
 use crate::harness::{Client, Reply, Server, TempDir, binary, bulk, free_port, status, wait_until};
@@ -145,7 +146,7 @@ fn sentinel_announcement_is_withdrawn_if_the_final_save_fails() {
     let snapshot = master.dir().join("dump.rdb");
     std::fs::create_dir_all(snapshot.join("obstacle")).unwrap();
     let mut subscriber = subscribe(&master);
-    assert!(matches!(client.call(&["SHUTDOWN"]), Reply::Error(_)));
+    assert_matches!(client.call(&["SHUTDOWN"]), Reply::Error(_));
     assert!(next_final_offset(&mut subscriber) > Some(0));
     assert_eq!(next_final_offset(&mut subscriber), None);
     assert_eq!(client.call(&["GET", "key"]), bulk("v"));

@@ -3,6 +3,7 @@
 //! Covers full syncs, eviction, the replication stream, RDB loading and DEBUG RELOAD during an execution unit, and an
 //! execution unit that starts while earlier replies are still being sent.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use super::{SPIN, limit_memory, start_replica, wait_for_link, wait_for_offset_sync};
@@ -36,7 +37,7 @@ fn full_sync_waits_for_end_of_exec() {
     );
     let mut client = server.client();
     client.call(&["DEBUG", "POPULATE", "20000", "k", "10"]);
-    assert!(matches!(client.call(&["BGREWRITEAOF"]), Reply::Status(_)));
+    assert_matches!(client.call(&["BGREWRITEAOF"]), Reply::Status(_));
     let replica = Server::with_config("save \"\"\nenable-debug-command yes\n");
     let mut other = replica.client();
     other.call(&["REPLICAOF", "127.0.0.1", &server.port.to_string()]);
@@ -161,7 +162,7 @@ fn debug_reload_in_transaction_works_with_tracking_client() {
     client.call(&["DEBUG", "RELOAD"]);
     client.call(&["SET", "k", "3"]);
     assert_eq!(client.call(&["EXEC"]), Reply::Array(vec![status("OK"); 3]));
-    assert!(matches!(tracker.reply(), Reply::Push(_)));
+    assert_matches!(tracker.reply(), Reply::Push(_));
     assert_eq!(client.call(&["GET", "k"]), bulk("3"));
 }
 

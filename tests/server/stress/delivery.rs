@@ -3,6 +3,7 @@
 //! Covers clients that disconnect while blocked, half-close, read slowly, stay idle, exceed a limit, suppress replies,
 //! or WAIT for another client's write.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::thread;
@@ -94,8 +95,9 @@ fn idle_timeout_spares_blocked_monitoring_and_slow_reading_clients() {
     client.wait_server_ms(400);
     for worker in &mut workers {
         worker.send(&["INCR", "results"]);
-        assert!(
-            matches!(worker.try_reply(), Ok(Reply::Int(_))),
+        assert_matches!(
+            worker.try_reply(),
+            Ok(Reply::Int(_)),
             "a worker was disconnected before it could store its result"
         );
     }
@@ -237,7 +239,7 @@ fn blocked_xread_on_replica_is_unblocked_when_master_changes() {
     wait_for_blocked(&mut client, 1);
     client.call(&["REPLICAOF", "127.0.0.1", &second.port.to_string()]);
     let reply = reader.reply();
-    assert!(matches!(&reply, Reply::Error(text) if text.starts_with("UNBLOCKED")), "{reply:?}");
+    assert_matches!(&reply, Reply::Error(text) if text.starts_with("UNBLOCKED"), "{reply:?}");
 }
 
 /// Returns a RESP3 client with CLIENT TRACKING enabled.
@@ -295,7 +297,7 @@ fn client_caching_applies_only_to_next_command() {
     let server = Server::start();
     let mut tracker = tracking_client(&server, &["OPTIN"]);
     tracker.call(&["CLIENT", "CACHING", "YES"]);
-    assert!(matches!(tracker.call(&["NO-SUCH-COMMAND"]), Reply::Error(_)));
+    assert_matches!(tracker.call(&["NO-SUCH-COMMAND"]), Reply::Error(_));
     tracker.call(&["GET", "k"]);
     server.client().call(&["SET", "k", "1"]);
     assert!(drain_pushes(&mut tracker).is_empty(), "the next command was the unknown one");

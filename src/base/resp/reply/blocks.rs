@@ -174,7 +174,7 @@ impl ReplyBuf {
     fn error_in_any_block(&self, start: usize) -> Option<Vec<u8>> {
         self.slices(start..start + 1).next().filter(|first| *first == b"-")?;
         let line = self.since(start + 1);
-        Some(line.strip_suffix(b"\r\n").unwrap_or(&line).to_vec())
+        Some(line.trim_suffix(b"\r\n").to_vec())
     }
 
     /// Discards the unsent bytes from `len` on.

@@ -1,5 +1,7 @@
 //! Tests of the PSYNC rules and their boundary cases.
 
+use std::assert_matches;
+
 use redstart_base::rng::Rng;
 
 use super::*;
@@ -131,7 +133,7 @@ fn psync_with_unknown_id_logs_both_ids() {
 fn psync_with_all_zero_id_gets_a_full_resync() {
     let (ids, backlog) = master();
     for byte in [-1, 0, 1, 150] {
-        assert!(matches!(psync(RunId::ZERO, byte, &ids, &backlog), Decision::FullResync(_)));
+        assert_matches!(psync(RunId::ZERO, byte, &ids, &backlog), Decision::FullResync(_));
     }
 }
 
@@ -139,7 +141,7 @@ fn psync_with_all_zero_id_gets_a_full_resync() {
 fn psync_without_backlog_gets_a_full_resync() {
     let (ids, mut backlog) = master();
     backlog.deactivate();
-    assert!(matches!(psync(ids.id, 301, &ids, &backlog), Decision::FullResync(FullResyncReason::NotInBacklog { .. })));
+    assert_matches!(psync(ids.id, 301, &ids, &backlog), Decision::FullResync(FullResyncReason::NotInBacklog { .. }));
 }
 
 #[test]
@@ -176,8 +178,8 @@ fn psync_after_master_restart_accepts_offsets_up_to_the_snapshot() {
     backlog.rebase(saved.offset);
     ids.resume_as_master(&saved);
     assert_eq!(psync(id(3), 5_001, &ids, &backlog), Decision::Continue { from: 5_000, bytes: 25, by: Match::Second });
-    assert!(matches!(psync(id(3), 5_002, &ids, &backlog), Decision::FullResync(FullResyncReason::BeyondSecond { .. })));
-    assert!(matches!(psync(id(3), 5_000, &ids, &backlog), Decision::FullResync(FullResyncReason::NotInBacklog { .. })));
+    assert_matches!(psync(id(3), 5_002, &ids, &backlog), Decision::FullResync(FullResyncReason::BeyondSecond { .. }));
+    assert_matches!(psync(id(3), 5_000, &ids, &backlog), Decision::FullResync(FullResyncReason::NotInBacklog { .. }));
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Unit tests of the master's decisions about its replicas.
 
+use std::assert_matches;
+
 use redstart_base::rng::Rng;
 
 use super::*;
@@ -125,7 +127,7 @@ fn disk_sync_does_not_share_a_child_whose_stream_is_not_retained() {
     master.sync(1, rdb_only.clone(), Child::None, &DISK);
     master.start(&job(Target::Disk, &[1]));
     assert_eq!(master.sync(2, options(), Child::Disk, &DISK), FullSyncPlan::Waits);
-    assert!(matches!(master.sync(3, rdb_only, Child::Disk, &DISK), FullSyncPlan::Joined { .. }));
+    assert_matches!(master.sync(3, rdb_only, Child::Disk, &DISK), FullSyncPlan::Joined { .. });
     // A replica cannot share a BGSAVE started by a user, because the stream has not been retained since that fork.
     assert_eq!(Master::new().sync(1, options(), Child::Disk, &DISK), FullSyncPlan::Waits);
     master.done(true, Target::Disk);
@@ -330,6 +332,6 @@ fn hash_field_ttls_are_sent_in_the_encoding_of_each_replica() {
     let second = due(&master, &config);
     assert_eq!(second, job(Target::Disk, &[2]), "the file uses the Redis encoding");
     master.start(&second);
-    assert!(matches!(master.sync(3, options(), Child::Disk, &config), FullSyncPlan::Joined { .. }));
+    assert_matches!(master.sync(3, options(), Child::Disk, &config), FullSyncPlan::Joined { .. });
     assert_eq!(master.sync(4, valkey(), Child::Disk, &config), FullSyncPlan::Waits);
 }

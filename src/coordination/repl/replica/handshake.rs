@@ -55,7 +55,7 @@ impl MasterLink {
             return Consumed::Dropped;
         };
         self.last_io = now;
-        let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
+        let line = input[..end].trim_suffix(b"\r");
         match self.state {
             State::Handshake(step) => self.on_reply(now, step, line),
             State::Header { .. } => self.on_header(now, line),

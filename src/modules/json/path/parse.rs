@@ -105,7 +105,7 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, token: &str) -> ParseResult<()> {
-        if self.accept(token) { Ok(()) } else { Err(self.expected(&format!("'{token}'"))) }
+        self.accept(token).ok_or_else(|| self.expected(&format!("'{token}'")))
     }
 
     fn nested<T>(&mut self, parse: impl FnOnce(&mut Self) -> ParseResult<T>) -> ParseResult<T> {

@@ -129,7 +129,7 @@ impl TDigest {
     }
 
     fn check_room(&self, weight: u64) -> Result<(), CmdError> {
-        if weight <= MAX_WEIGHT - self.weight { Ok(()) } else { Err(OVERFLOW) }
+        (weight <= MAX_WEIGHT - self.weight).ok_or(OVERFLOW)
     }
 
     fn push(&mut self, centroid: Centroid) {

@@ -63,7 +63,7 @@ pub(super) struct CursorOptions {
 
 /// Returns a property's name without the optional `@`.
 pub(super) fn without_at(name: &[u8]) -> &[u8] {
-    name.strip_prefix(b"@").unwrap_or(name)
+    name.trim_prefix(b"@")
 }
 
 /// Parses a count and that many arguments.

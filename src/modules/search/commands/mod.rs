@@ -69,7 +69,7 @@ impl Context<'_> {
     pub(super) fn check_access(&self, prefixes: &[Vec<u8>], access: KeyAccess) -> CmdResult {
         let error = CmdError::Fixed("NOPERM User does not have the required permissions to query the index");
         let is_allowed = |prefix: &Vec<u8>| self.env.permissions.allows_prefix(INDEXED_DB, prefix, access);
-        if prefixes.iter().all(is_allowed) { Ok(()) } else { Err(error) }
+        prefixes.iter().all(is_allowed).ok_or(error)
     }
 
     /// Returns the index with this name or alias, if there is one. Fails if the caller may not read its keys.

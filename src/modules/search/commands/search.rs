@@ -179,7 +179,7 @@ impl<'a> Results<'a> {
     fn resolve_names(&mut self) -> CmdResult {
         let request = self.request;
         let sort_by = request.sort_by.map(|name| match self.source(name) {
-            Source::Document(_, None) => name.strip_prefix(b"@").unwrap_or(name),
+            Source::Document(_, None) => name.trim_prefix(b"@"),
             _ => name,
         });
         if let Some(name) = sort_by {

@@ -106,7 +106,7 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, token: Token<'_>) -> Result<(), CmdError> {
-        if self.lexer.advance() == token { Ok(()) } else { Err(self.syntax_error()) }
+        (self.lexer.advance() == token).ok_or_else(|| self.syntax_error())
     }
 
     fn accept_symbol(&mut self, symbol: u8) -> bool {

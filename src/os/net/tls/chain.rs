@@ -85,6 +85,7 @@ impl Chain {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::path::Path;
 
     use super::*;
@@ -115,7 +116,7 @@ mod tests {
             assert!(!matches!(chain.end, ChainEnd::UnknownIssuer { .. }), "{presented:?} {known:?}: {chain:?}");
         }
         // `other` has the same subject name as `ca`, but did not sign `server`.
-        assert!(matches!(chain(&["server"], &["other"]).end, ChainEnd::UnknownIssuer { .. }));
+        assert_matches!(chain(&["server"], &["other"]).end, ChainEnd::UnknownIssuer { .. });
     }
 
     #[test]

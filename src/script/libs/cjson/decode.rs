@@ -252,7 +252,7 @@ impl Parser<'_> {
     unsafe fn number(&mut self) -> Result<(), Found> {
         const INVALID: Found = "invalid number";
         if !self.settings.lenient_numbers {
-            let digits = self.rest.strip_prefix(b"-").unwrap_or(self.rest);
+            let digits = self.rest.trim_prefix(b"-");
             if matches!(digits, [b'0', b'x' | b'X' | b'0'..=b'9', ..]) || starts_with_inf_or_nan(digits) {
                 return Err(INVALID);
             }

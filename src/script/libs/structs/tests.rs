@@ -17,7 +17,7 @@ fn eval(code: &str) -> String {
 
 fn error(code: &str) -> String {
     let text = eval(&format!("select(2, pcall(function() return {code} end))"));
-    text.strip_prefix("user_script:1: ").unwrap_or(&text).to_string()
+    text.trim_prefix("user_script:1: ").to_string()
 }
 
 #[test]

@@ -12,15 +12,15 @@ use std::path::Path;
 
 use redstart_base::errors::reason;
 use redstart_coordination::cluster::{Cluster, SlotSet};
-use redstart_os::sys::files::{self, with_suffix};
+use redstart_os::sys::files;
 
 use super::sync::begin_fsyncs;
 use super::{ConfigFile, MODE};
 
 /// Saves a copy of a nodes.conf that is about to be overwritten. Returns a sentence for the log that says where the
 /// copy is.
-pub(super) fn keep_copy(path: &Path, suffix: &str, text: &[u8]) -> String {
-    let copy = with_suffix(path, suffix);
+pub(super) fn keep_copy(path: &Path, extension: &str, text: &[u8]) -> String {
+    let copy = path.with_added_extension(extension);
     // Only the latest copy is kept.
     let _ = std::fs::remove_file(&copy);
     let written = files::create_new(&copy, MODE).and_then(|mut file| {
@@ -56,7 +56,7 @@ impl ConfigFile {
             Some(text) => log::warn!(
                 "{shown} was edited while this node was running. The node reads it only at startup and is overwriting \
                  it now. {} Use CLUSTER commands such as ADDSLOTSRANGE instead, or stop the node before editing the file.",
-                keep_copy(&self.path, ".edited", text)
+                keep_copy(&self.path, "edited", text)
             ),
             None => log::warn!(
                 "{shown} was removed while this node was running, and is written again. To make this a new node, use \

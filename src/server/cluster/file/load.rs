@@ -134,7 +134,7 @@ impl ConfigFile {
             let (core, is_good) = load_or_recover(&path, &text, backup.as_deref(), config, seed, now)?;
             if !is_good && !text.is_empty() {
                 // Keep a copy, because the damaged file may be an administrator's edit with a mistake in it.
-                log::warn!("The damaged {shown} will be overwritten. {}", keep_copy(&path, ".damaged", &text));
+                log::warn!("The damaged {shown} will be overwritten. {}", keep_copy(&path, "damaged", &text));
             }
             log::info!("Node configuration loaded, I'm {}", core.nodes().me().id);
             (core, is_good)

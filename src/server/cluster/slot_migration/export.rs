@@ -8,8 +8,7 @@
 //! Counterpart in Valkey: `connectSlotExportJob`, `slotMigrationPipeReadHandler`, `clusterFeedSlotExportJobs`.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, PipeReader, Read};
 use std::os::fd::AsRawFd;
 
 use redstart_base::errors::reason;
@@ -64,7 +63,7 @@ enum Expected {
 struct Data {
     slots: SlotSet,
     /// The pipe from the child, until its end has been read.
-    pipe: Option<(File, mio::Token)>,
+    pipe: Option<(PipeReader, mio::Token)>,
     is_child_running: bool,
     /// The writes and signals that have not been passed to the link, and their total length.
     blocks: VecDeque<Vec<u8>>,

@@ -10,7 +10,7 @@
 //! Counterpart in C Redis: `sendBulkToSlave`, `rdbPipeReadHandler`, `rdbPipeWriteHandler`.
 
 use std::fs::File;
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
@@ -39,10 +39,10 @@ const CHUNKS_PER_ITERATION: usize = 16;
 /// The pipe from the child of a diskless sync.
 #[derive(Debug)]
 pub struct SyncPipe {
-    reader: File,
+    reader: PipeReader,
     token: mio::Token,
     /// The child waits on this pipe after writing the RDB. Closing the pipe lets the child exit.
-    exit_pipe: Option<File>,
+    exit_pipe: Option<PipeWriter>,
     /// The receiving replicas, each with the number of bytes of the current chunk sent to it.
     peers: Vec<(PeerId, usize)>,
     chunk: Vec<u8>,
@@ -141,9 +141,9 @@ impl Server {
 
     /// Starts a diskless sync: forks a child that writes the RDB to a pipe for the replicas of `job`.
     pub(super) fn start_transfer(&mut self, between: &NoOpenUnit, job: &Job) -> Result<(), String> {
-        let text = |error: std::io::Error| error.to_string();
+        let text = |error: io::Error| error.to_string();
         let (reader, writer) = pipe::from_child().map_err(text)?;
-        let (child_exit_pipe, exit_pipe) = pipe::to_child().map_err(text)?;
+        let (child_exit_pipe, exit_pipe) = io::pipe().map_err(text)?;
         let token = self.net.add_fd(reader.as_raw_fd(), Route::SyncPipe).map_err(text)?;
         let mark = RunId::random(&mut self.ks.rng);
         let parent_fds = [reader.as_raw_fd(), exit_pipe.as_raw_fd()];

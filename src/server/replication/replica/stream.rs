@@ -356,7 +356,7 @@ impl Server {
         }
         self.replication.record_skipped_command(name);
         let message = error.message();
-        self.log_master_command_error(name, &quote(message.strip_prefix(b"ERR ").unwrap_or(&message)));
+        self.log_master_command_error(name, &quote(message.trim_prefix(b"ERR ")));
     }
 
     /// Handles an error returned by a command from the master. If the error indicates an option or payload of a newer

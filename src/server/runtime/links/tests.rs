@@ -1,6 +1,7 @@
 //! Tests of `Links` against peers on the loopback interface. The clock is simulated, so no test waits for a link
 //! timeout.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
@@ -64,14 +65,14 @@ impl Harness {
         let (listener, address) = listener();
         let id = self.open("127.0.0.1", address.port());
         let peer = listener.accept().unwrap().0;
-        assert!(matches!(self.event(), (up, Event::Up) if up == id));
+        assert_matches!(self.event(), (up, Event::Up) if up == id);
         (id, peer)
     }
 
     /// Polls until the link has `len` bytes of input, and returns the input.
     fn input(&mut self, id: LinkId, len: usize) -> Vec<u8> {
         while self.links.input(id).len() < len {
-            assert!(matches!(self.event(), (ours, Event::Input(_)) if ours == id));
+            assert_matches!(self.event(), (ours, Event::Input(_)) if ours == id);
         }
         self.links.input(id).to_vec()
     }
@@ -131,7 +132,7 @@ fn connect_tries_next_address_after_refusal() {
     let (listener, address) = listener();
     let mut harness = Harness::new();
     let id = harness.open_one_of(&[closed_address(), closed_address(), address]);
-    assert!(matches!(harness.event(), (up, Event::Up) if up == id));
+    assert_matches!(harness.event(), (up, Event::Up) if up == id);
     harness.links.send(id, b"hello");
     let mut got = [0; 5];
     listener.accept().unwrap().0.read_exact(&mut got).unwrap();
@@ -147,7 +148,7 @@ fn connect_tries_next_address_after_timeout() {
     assert!(harness.poll_once().is_none());
     assert_eq!(harness.links.due_us(), ADDRESS_TIMEOUT_US);
     harness.now_us = ADDRESS_TIMEOUT_US;
-    assert!(matches!(harness.event(), (up, Event::Up) if up == id));
+    assert_matches!(harness.event(), (up, Event::Up) if up == id);
     harness.now_us = 60_000_000;
     assert!(harness.poll_once().is_none(), "an established link has no timeout");
     assert_eq!(harness.links.due_us(), u64::MAX);
@@ -175,9 +176,9 @@ fn connect_failure_reports_whether_it_was_attempted() {
     let Event::Failed { was_attempted: true, error } = event else { panic!("{event:?}") };
     assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
     harness.open("no such name", 1);
-    assert!(matches!(harness.event().1, Event::Failed { was_attempted: false, .. }));
+    assert_matches!(harness.event().1, Event::Failed { was_attempted: false, .. });
     harness.open_one_of(&[]);
-    assert!(matches!(harness.event().1, Event::Failed { was_attempted: false, .. }));
+    assert_matches!(harness.event().1, Event::Failed { was_attempted: false, .. });
     assert!(harness.links.links.is_empty() && harness.links.lookups.is_empty());
 }
 
@@ -187,7 +188,7 @@ fn connect_resolves_host_name() {
     let mut harness = Harness::new();
     let id = harness.open("localhost", address.port());
     harness.links.send(id, b"before anybody is there");
-    assert!(matches!(harness.event(), (up, Event::Up) if up == id));
+    assert_matches!(harness.event(), (up, Event::Up) if up == id);
     assert_eq!(harness.links.unsent(id), 0);
     // A link that is closed before its DNS lookup finishes produces no event.
     let id = harness.open("localhost", address.port());
@@ -207,7 +208,7 @@ fn input_is_kept_until_consumed_and_closed_event_comes_last() {
     peer.write_all(b" three").unwrap();
     drop(peer);
     assert_eq!(harness.input(id, 9), b"two three");
-    assert!(matches!(harness.event(), (ours, Event::Closed(None)) if ours == id));
+    assert_matches!(harness.event(), (ours, Event::Closed(None)) if ours == id);
     assert!(harness.links.links.is_empty());
     // A new link reuses the slab slot of the closed link. Using the old id must not affect the new link.
     let (next, _peer) = harness.pair();
@@ -226,7 +227,7 @@ fn connection_reset_is_reported_with_error() {
     std::thread::sleep(Duration::from_millis(20));
     // Closing a socket with unread data sends a TCP reset.
     drop(peer);
-    assert!(matches!(harness.event(), (ours, Event::Closed(Some(_))) if ours == id));
+    assert_matches!(harness.event(), (ours, Event::Closed(Some(_))) if ours == id);
 }
 
 #[test]
@@ -288,7 +289,7 @@ fn large_input_does_not_starve_other_links() {
         flood
     });
     while harness.links.input(big).len() < 1 << 20 {
-        assert!(matches!(harness.event(), (id, Event::Input(_)) if id == big));
+        assert_matches!(harness.event(), (id, Event::Input(_)) if id == big);
     }
     peer.write_all(b"me too").unwrap();
     while harness.links.input(small).is_empty() {
@@ -316,7 +317,7 @@ fn filtered_event_is_delivered_later() {
     }
     assert!(harness.links.next(&mut harness.net, |_| false).is_none());
     assert!(harness.links.has_pending_events() && harness.links.input(id).is_empty());
-    assert!(matches!(harness.event(), (ours, Event::Input(1)) if ours == id));
+    assert_matches!(harness.event(), (ours, Event::Input(1)) if ours == id);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Tests for command offsets, truncation at every byte, and invalid or corrupt input.
 
+use std::assert_matches;
+
 use super::super::checksum::{self, Checksums, Coverage, RunningChecksum};
 use super::*;
 
@@ -185,7 +187,7 @@ fn annotation_length_is_limited() {
     let line = |len: usize| [&b"#"[..], &vec![b'a'; len - 2], b"\n"].concat();
     assert_eq!(read_bytes(&line(MAX_ANNOTATION)).annotations.len(), 1);
     let parsed = read_bytes(&line(MAX_ANNOTATION + 1));
-    assert!(matches!(parsed.error, Some(ReadError::Format(Fault { kind: FaultKind::LongAnnotation, .. }))));
+    assert_matches!(parsed.error, Some(ReadError::Format(Fault { kind: FaultKind::LongAnnotation, .. })));
 }
 
 /// After any single byte is changed, the reader returns commands or an error and never panics. The commands before that
@@ -290,7 +292,7 @@ fn reader_reports_coverage_when_file_and_checksums_differ_in_length() {
     assert!(cut.error.is_none());
     assert_eq!(cut.coverage, Some(Coverage::Truncated { verified: starts[6], written: len }));
     let cut = with(&bytes[..bytes.len() - 3], &all);
-    assert!(matches!(cut.error, Some(ReadError::Truncated(fault)) if fault.offset == starts[7]));
+    assert_matches!(cut.error, Some(ReadError::Truncated(fault)) if fault.offset == starts[7]);
     assert_eq!(cut.coverage, Some(Coverage::Truncated { verified: starts[7], written: len }));
 }
 

@@ -133,7 +133,7 @@ const ODD_ELEMENT_COUNT: &str = "odd number of elements";
 
 /// Returns an error if an element is a duplicate.
 fn require_unique(is_new: bool) -> packed::ParseResult<()> {
-    if is_new { Ok(()) } else { Err(DUPLICATE_ELEMENTS) }
+    is_new.ok_or(DUPLICATE_ELEMENTS)
 }
 
 /// Maximum number of elements to preallocate for, which is about 80 kB of hash table.

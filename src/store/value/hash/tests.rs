@@ -1,5 +1,7 @@
 //! Tests hashes in every encoding against `HashMap`, and the conversion thresholds.
 
+use std::assert_matches;
+
 use super::*;
 use std::collections::{HashMap, HashSet};
 
@@ -343,7 +345,7 @@ fn packed_table_converts_beyond_its_limits() {
         let (mut copy, mut model) = (hash.clone(), pairs(hash.as_ref()));
         let value = vec![b'x'; len];
         assert_eq!(copy.set(field.as_bytes(), &value, &limits), model.insert(field.into(), value).is_none());
-        assert!(matches!(copy, Hash::Table(_)));
+        assert_matches!(copy, Hash::Table(_));
         assert_eq!(pairs(copy.as_ref()), model);
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn for_each_run(hll: &[u8], mut visit: impl FnMut(usize, Run)) -> Res
         visit(index, run);
         index += run.len;
     }
-    if index == REGISTERS { Ok(()) } else { Err(Corrupt) }
+    (index == REGISTERS).ok_or(Corrupt)
 }
 
 pub(super) enum Raised {

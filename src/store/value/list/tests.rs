@@ -1,5 +1,7 @@
 //! Tests lists against a vector while they grow, shrink and change encoding.
 
+use std::assert_matches;
+
 use redstart_base::hash::HashSeed;
 use redstart_base::rng::Rng;
 
@@ -125,7 +127,7 @@ fn medium_list_stays_packed_after_pops() {
     list.remove(90, 10);
     for end in [End::Left, End::Right] {
         assert_eq!(list.pop(end, |elem| elem.str_len()), Some(30));
-        assert!(matches!(list, List::Packed(_)));
+        assert_matches!(list, List::Packed(_));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests sets in every encoding against a `BTreeSet`, and the conversion thresholds.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use redstart_base::hash::HashSeed;
@@ -82,20 +83,20 @@ fn set_encoding_changes_at_the_limits() {
     }
     assert_eq!(set.as_ref().encoding(), "intset");
     set.insert(b"8", &limits);
-    assert!(matches!(set, Set::Packed(_)));
+    assert_matches!(set, Set::Packed(_));
     assert_eq!(set.as_ref().encoding(), "hashtable");
     (9..12).for_each(|i| _ = set.insert(i.to_string().as_bytes(), &limits));
-    assert!(matches!(set, Set::Packed(_)));
+    assert_matches!(set, Set::Packed(_));
     assert!(!set.insert(b"11", &limits));
-    assert!(matches!(set, Set::Packed(_)));
+    assert_matches!(set, Set::Packed(_));
     set.insert(b"12", &limits);
-    assert!(matches!(set, Set::Table(_)));
+    assert_matches!(set, Set::Table(_));
     let long = [b'x'; 65];
     for first in [b"1".as_slice(), b"x"] {
         let mut set = Set::default();
         set.insert(first, &limits);
         set.insert(&long[..64], &limits);
-        assert!(matches!(set, Set::Packed(_)));
+        assert_matches!(set, Set::Packed(_));
         set.insert(&long, &limits);
         assert!(matches!(set, Set::Packed(_)) && set.len() == 3);
         let mut large = set.clone();
@@ -106,7 +107,7 @@ fn set_encoding_changes_at_the_limits() {
     }
     let mut ints = Intset::new();
     (0..9).for_each(|i| _ = ints.insert(i));
-    assert!(matches!(Set::from_ints(ints, &limits), Set::Packed(_)));
+    assert_matches!(Set::from_ints(ints, &limits), Set::Packed(_));
 }
 
 #[test]

@@ -50,7 +50,7 @@ impl StreamLoader {
             self.log.last_id = last_entry;
         }
         self.log.length += entries;
-        if self.log.push_node(node) { Ok(()) } else { Err("stream node IDs are not in ascending order") }
+        self.log.push_node(node).ok_or("stream node IDs are not in ascending order")
     }
 
     /// Returns the number of entries in the nodes so far.
@@ -143,6 +143,6 @@ impl GroupLoader<'_> {
     }
 
     pub fn finish(self) -> Result<(), Reason> {
-        if self.owned == self.group.pending.len() { Ok(()) } else { Err("a group's PEL entry has no consumer") }
+        (self.owned == self.group.pending.len()).ok_or("a group's PEL entry has no consumer")
     }
 }

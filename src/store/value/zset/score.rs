@@ -126,7 +126,7 @@ pub(super) fn from_printed<'a>(printed: Elem<'_>, buf: &'a mut [u8; 8]) -> Optio
 /// without going through a double.
 #[inline(always)]
 fn parse<'a>(string: &[u8], buf: &'a mut [u8; 8]) -> Option<(f64, Elem<'a>)> {
-    let unsigned = string.strip_prefix(b"-").unwrap_or(string);
+    let unsigned = string.trim_prefix(b"-");
     if let Some((digits, decimals @ 1..=DECIMALS_MAX)) = plain_digits(unsigned)
         && digits >> DIGIT_BITS == 0
         && !unsigned.ends_with(b"0")

@@ -9,8 +9,6 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
 use redstart_base::errors::reason;
 use redstart_base::slots::{SLOTS, Slot, SlotSet};
 use redstart_os::sys::data_files::FileAccess;
@@ -141,14 +139,15 @@ impl Cluster<'_> {
     }
 }
 
-/// Creates both directories, and removes the files of a failed backup. Returns a lock, if the file system has locks.
-fn prepare_directory(dir: &Path, staging: &Path) -> Result<Option<Flock<fs::File>>, CliError> {
+/// Creates both directories, and removes the files of a failed backup. Returns the open directory, which is locked if
+/// the file system has locks.
+fn prepare_directory(dir: &Path, staging: &Path) -> Result<fs::File, CliError> {
     let prepare = || {
         fs::create_dir_all(dir)?;
-        let lock = match Flock::lock(fs::File::open(dir)?, FlockArg::LockExclusiveNonblock) {
-            Err((_, Errno::EWOULDBLOCK)) => return Err(io::Error::other("Another backup is writing to it")),
-            lock => lock.ok(),
-        };
+        let lock = fs::File::open(dir)?;
+        if let Err(fs::TryLockError::WouldBlock) = lock.try_lock() {
+            return Err(io::Error::other("Another backup is writing to it"));
+        }
         fs::create_dir_all(staging)?;
         for name in names_in(staging)?.iter().filter(|name| name.starts_with(SNAPSHOT_PREFIX) || *name == LAYOUT_FILE) {
             fs::remove_file(staging.join(name))?;

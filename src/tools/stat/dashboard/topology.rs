@@ -256,6 +256,8 @@ fn last_info(member: &Member) -> Option<&Info> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -265,9 +267,9 @@ mod tests {
         let replicas = [server("a", true), server("b", false)];
         for master in [server("m", false), failed] {
             let failover = |count: usize, votes| Failover::automatic(&master, &replicas[..count], votes, 2, "voters");
-            assert!(matches!(failover(1, 2), Failover::Unknown(why) if why.starts_with("a rejects")));
-            assert!(matches!(failover(1, 1), Failover::Blocked(_)));
-            assert!(matches!(failover(2, 2), Failover::Ready(why) | Failover::Pending(why) if why.starts_with("b ")));
+            assert_matches!(failover(1, 2), Failover::Unknown(why) if why.starts_with("a rejects"));
+            assert_matches!(failover(1, 1), Failover::Blocked(_));
+            assert_matches!(failover(2, 2), Failover::Ready(why) | Failover::Pending(why) if why.starts_with("b "));
         }
     }
 }

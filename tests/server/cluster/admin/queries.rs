@@ -1,6 +1,7 @@
 //! Search and time series queries over a cluster: definitions, permissions, missing nodes and older nodes.
 //! `query_model` compares the answers with those of a single server.
 
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
@@ -49,7 +50,7 @@ pub fn names(node: &Node, command: &str) -> Vec<String> {
 
 #[track_caller]
 pub fn assert_error(reply: &Reply, part: &str) {
-    assert!(matches!(reply, Reply::Error(text) if text.contains(part)), "{reply:?} does not mention {part}");
+    assert_matches!(reply, Reply::Error(text) if text.contains(part), "{reply:?} does not mention {part}");
 }
 
 #[test]

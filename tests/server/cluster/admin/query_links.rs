@@ -1,5 +1,6 @@
 //! The links that carry queries between nodes: overload, lost connections and authentication.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -97,7 +98,7 @@ fn query_link_follows_an_address_change_and_is_replaced_when_silently_lost() {
     let proxy = reroute(&cluster);
     cluster.wait("queries work", || cluster[0].run(COUNT) == total(2));
     proxy.forget();
-    assert!(matches!(cluster[0].run(COUNT), Reply::Error(_)));
+    assert_matches!(cluster[0].run(COUNT), Reply::Error(_));
     cluster.wait("queries work again", || cluster[0].run(COUNT) == total(2));
 }
 

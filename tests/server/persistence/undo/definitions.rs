@@ -1,5 +1,7 @@
 //! The search indexes that return with an undo, and the other writes that name no key.
 
+use std::assert_matches;
+
 use super::{Incident, assert_says, undo};
 use crate::harness::Reply;
 
@@ -68,5 +70,5 @@ fn undo_restores_the_alias_of_an_index_that_the_application_has_created_again() 
 fn undo_does_not_restore_an_alias_that_a_client_has_deleted_since() {
     let Some(it) = Incident::new(&[SHOP, "FLUSHALL", SHOP, "FT.ALIASDEL shop"]) else { return };
     assert_says(&undo(it.tick(), "last-flush --yes"), 0, "nothing to undo");
-    assert!(matches!(it.server.client().call(&["FT.INFO", "shop"]), Reply::Error(_)));
+    assert_matches!(it.server.client().call(&["FT.INFO", "shop"]), Reply::Error(_));
 }

@@ -1,5 +1,7 @@
 //! An answer is complete or an error: expansions of patterns, and queries during a scan of the existing keys.
 
+use std::assert_matches;
+
 use super::{CREATE, call, fill, found, index_info, start, try_call};
 use crate::harness::{Client, Reply, bulk, encode_request, status, wait_until};
 
@@ -16,7 +18,7 @@ fn total(client: &mut Client, query: &str) -> Reply {
 
 #[track_caller]
 fn assert_error(reply: &Reply, part: &str) {
-    assert!(matches!(reply, Reply::Error(text) if text.contains(part)), "{reply:?} does not mention {part}");
+    assert_matches!(reply, Reply::Error(text) if text.contains(part), "{reply:?} does not mention {part}");
 }
 
 /// Checks words without `@field:` while the TEXT field `g`, in which one key has the word "fresh", is being indexed.

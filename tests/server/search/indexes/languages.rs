@@ -1,5 +1,7 @@
 //! Each language stems its words, and no word stops the server.
 
+use std::assert_matches;
+
 use redstart_base::rng::Rng;
 
 use super::{call, found, start};
@@ -100,7 +102,7 @@ fn search_random_words_of_each_language_are_indexed_found_and_highlighted() {
         for _ in 0..10 {
             let words: Vec<_> = (0..200).map(|_| random_word(&mut rng, &letters, &affixes)).collect();
             let text = format!("{} {known}", words.join(" "));
-            assert!(matches!(client.call(&["HSET", "d", "t", &text]), Reply::Int(_)), "{language}: {text}");
+            assert_matches!(client.call(&["HSET", "d", "t", &text]), Reply::Int(_), "{language}: {text}");
             let query = format!("{known}|{}|%{}%|{}*", words[0], words[1], words[2]);
             let reply = call(client, &format!("FT.SEARCH i {query} HIGHLIGHT DIALECT 2"));
             let marked = reply.list()[2].list()[1].text();

@@ -1,5 +1,7 @@
 //! The database rules of Valkey 9.1: `db=`, `alldbs` and `resetdbs`.
 
+use std::assert_matches;
+
 use super::{call, login, ok, users};
 use crate::harness::{Client, Reply, Server, bulk, error, status, wait_until};
 
@@ -91,5 +93,5 @@ fn search_and_label_queries_work_in_an_allowed_database() {
     assert_eq!(call(&mut app, "TS.QUERYINDEX kind=t").list(), [bulk("series")]);
     ok(&mut admin, "ACL SETUSER app db=1");
     ok(&mut app, "SELECT 1");
-    assert!(matches!(call(&mut app, "FT.SEARCH books *"), Reply::Error(_)));
+    assert_matches!(call(&mut app, "FT.SEARCH books *"), Reply::Error(_));
 }

@@ -1,5 +1,6 @@
 //! SENTINEL FAILOVER of a running master keeps every acknowledged write.
 
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 
@@ -35,7 +36,7 @@ fn check_handover(group: &Group, fail_over: impl FnOnce()) {
         count.is_some()
     });
     let acknowledged = acknowledged.into_inner();
-    assert!(matches!(count, Some(Reply::Int(count)) if count >= acknowledged), "{count:?} of {acknowledged}");
+    assert_matches!(count, Some(Reply::Int(count)) if count >= acknowledged, "{count:?} of {acknowledged}");
 }
 
 fn pair() -> Group {

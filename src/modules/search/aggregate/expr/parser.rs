@@ -75,7 +75,7 @@ impl<'a> Parser<'a> {
     }
 
     fn expect(&mut self, byte: u8) -> Result<(), CmdError> {
-        if self.accept(byte) { Ok(()) } else { Err(self.syntax_error()) }
+        self.accept(byte).ok_or_else(|| self.syntax_error())
     }
 
     fn syntax_error(&self) -> CmdError {

@@ -116,7 +116,7 @@ impl<'a> Highlighter<'a> {
             return Err(CmdError::Fixed("Cannot use HIGHLIGHT/SUMMARIZE because the index has NOOFFSETS or NOHL"));
         }
         // Without RETURN, a result has the fields of a hash, and the field of SORTBY under its name in the schema.
-        let sort_by = request.sort_by.map(|name| name.strip_prefix(b"@").unwrap_or(name));
+        let sort_by = request.sort_by.map(|name| name.trim_prefix(b"@"));
         let mut treatments = BTreeMap::new();
         let text_fields = definition.fields.iter().enumerate().filter(|(_, field)| field.is_text());
         for (number, (position, field)) in text_fields.enumerate() {

@@ -30,7 +30,7 @@ impl From<String> for WriteError {
 }
 
 fn require_fit(fits: bool) -> Result<(), WriteError> {
-    if fits { Ok(()) } else { Err(WriteError::Misfit) }
+    fits.ok_or(WriteError::Misfit)
 }
 
 impl Datasets {
