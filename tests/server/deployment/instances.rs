@@ -2,11 +2,13 @@
 
 use std::fs::File;
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::Command;
 
 use nix::fcntl::{Flock, FlockArg};
 
 use crate::fixtures::netns::with_netns;
+use crate::harness::prerequisites::redis7_binary;
 use crate::harness::{Client, READY, Server, TempDir, binary, bulk, cluster_ports, free_port, run, status, wait_until};
 
 /// Runs a second instance in the directory of `first`, expects it to exit, and returns its exit code and output.
@@ -195,4 +197,20 @@ fn startup_error_names_all_locked_data_files() {
     let (code, output) = run_second_instance(&first, free_port(), "save 900 1\ndbfilename taken.rdb\nappendonly yes\n");
     assert_eq!(code, Some(1), "{output}");
     assert!(output.lines().any(|line| line.contains("'appendfilename ") && line.contains("'dbfilename ")), "{output}");
+}
+
+#[test]
+fn lock_of_nodes_conf_conflicts_with_that_of_redis() {
+    let Some(redis) = redis7_binary("redis-server") else { return };
+    for (holder, other) in [(&redis, &binary()), (&binary(), &redis)] {
+        let shared = TempDir::new();
+        let start = |program: &Path| {
+            let mut command = Command::new(program);
+            command.args(["--cluster-enabled", "yes", "--cluster-config-file"]).arg(shared.join("nodes.conf"));
+            Server::on_port(TempDir::new(), &mut command, cluster_ports(1)).map_err(|(_, exited)| exited.output)
+        };
+        let _holder = start(holder).unwrap();
+        let output = start(other).err().expect("the second node does not start");
+        assert!(output.contains("already used by a different Redis Cluster node"), "{output}");
+    }
 }
