@@ -35,7 +35,7 @@ jobs:
       run:
         shell: bash
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           # scripts/check-upgrade builds the previous release from the history.
           fetch-depth: 0
@@ -43,6 +43,9 @@ jobs:
       - name: Let root use the checkout, which belongs to the runner's user
         run: git config --system --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
