@@ -5,12 +5,20 @@ The limits include the clients' own delays: they write every 0.2 s, and give up 
 
 from enum import Enum
 
+from .sentinel_client import TIMEOUT_SECONDS
+
+# A master that restarts with a lease file holds writes this long before it may give up waiting for a lease.
+# This is `UNCONFIRMED_MS` in src/coordination/sentinel/lease.rs.
+RESTART_HOLD_SECONDS = 1.5
+
 
 class Outage(Enum):
     # No master is away or hands over.
     NONE = "none"
     # The Sentinel lease expires, and the master continues with the acknowledgements of its replicas.
     LEASE_EXPIRY = "lease expiry"
+    # A former master restarts with its lease file, and holds the writes that a sentinel with an outdated file sends to it.
+    FENCED_FORMER_MASTER = "fenced former master"
     # A running master passes its role or a slot to another server.
     HANDOVER = "handover"
     # The clients must notice that their connections are dead.
@@ -38,6 +46,12 @@ def cluster_limits(node_timeout: float) -> dict[Outage, float]:
     return COMMON_LIMITS | {Outage.FAILOVER: 1.5 * node_timeout + 1.0}
 
 
+def fenced_former_master_limit(client_timeout: float) -> float:
+    """A writer waits for the former master once, and then asks the next sentinel, which names the current master."""
+    return COMMON_LIMITS[Outage.NONE] + min(RESTART_HOLD_SECONDS, client_timeout)
+
+
 def sentinel_limits(down_after: float) -> dict[Outage, float]:
     """Sentinels ping once a second, and need up to another second to agree and to promote a replica."""
-    return COMMON_LIMITS | {Outage.FAILOVER: down_after + 2.0}
+    fenced = fenced_former_master_limit(TIMEOUT_SECONDS)
+    return COMMON_LIMITS | {Outage.FAILOVER: down_after + 2.0, Outage.FENCED_FORMER_MASTER: fenced}

@@ -11,7 +11,7 @@ from typing import Literal
 from . import sentinel_view as view
 from .guarantees import Row
 from .load import Client, Load
-from .nodes import Fault, Fleet, Node
+from .nodes import PORT, Fault, Fleet, Node
 from .resp import Address
 from .sentinel_client import SentinelClient
 from .sentinel_config import MASTER_NAME, QUORUM, Settings
@@ -150,6 +150,20 @@ class Group:
             # Its file may make it a second master, and a sentinel that returns with it may still name it.
             self.load.at_risk(Row.SENTINEL_SPLIT_BRAIN if node.is_frozen else Row.TWO_MASTERS, node.address)
         self.start(node)
+
+    def returns_fenced_former_master(self, nodes: Sequence[Node], comeback: Comeback) -> bool:
+        """Returns true if one of these stopped servers will start as a second master with its lease file, and one of these
+        sentinels will name it. That server must hold the writes that it gets, because its demotion would discard them."""
+        if comeback != Comeback("original"):
+            return False
+        files = {node: self._original_files[node] for node in nodes if self._can_use_original_file(node)}
+        return any(
+            "\nreplicaof " not in files[server]
+            and (server.disk.data / f"sentinel-lease-{PORT}").exists()
+            and any(f"monitor {MASTER_NAME} {self.settings.host(server)} " in text for text in files.values())
+            for server in self.replicas
+            if server in files
+        )
 
     def _can_use_original_file(self, node: Node) -> bool:
         """A sentinel corrects the master in its file only if another sentinel announces a higher epoch."""

@@ -159,7 +159,8 @@ def restart_others(
         group.hold(must_serve=not is_blocked)
     # With their original files, the replicas may follow a former master until the sentinels correct them.
     may_stray = is_blocked and comeback.file == "original"
-    group.load.phase("return", Outage.RESTART if is_blocked else Outage.NONE, outage_accepted=may_stray)
+    unblocked = Outage.FENCED_FORMER_MASTER if group.returns_fenced_former_master(nodes, comeback) else Outage.NONE
+    group.load.phase("return", Outage.RESTART if is_blocked else unblocked, outage_accepted=may_stray)
     for node in nodes:
         group.bring_back(node, comeback)
 
@@ -184,6 +185,8 @@ def roll_machines(group: Group, order: list[int], comeback: Comeback, reboot: bo
         if reboot:
             server.reboot()
             sentinel.reboot()
+        if group.returns_fenced_former_master([server, sentinel], comeback):
+            group.load.phase(f"return of {server} and {sentinel}", Outage.FENCED_FORMER_MASTER)
         group.bring_back(server, comeback)
         group.bring_back(sentinel, comeback)
         group.settle()
