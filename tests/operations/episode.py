@@ -72,7 +72,6 @@ class Settings:
     commands: Sequence[Command]
     # Servers of the previous release start the current one at half of their restarts.
     upgrades: bool = False
-    has_patient_clients: bool = True
     # Slots move and replicas are reset during the episodes of a cluster.
     intervenes: bool = True
     # An episode of overlapping faults has one of these numbers of faults.
@@ -91,7 +90,8 @@ class Episode:
         self._focus = self._rng.choice(self._nodes)
         self._intervention = self._choose_intervention()
         self._experiment = Experiment(deployment, settings.promise, number, self._maybe_upgrade, self._intervention)
-        if settings.has_patient_clients:
+        # The real clock would falsify the times of late replies.
+        if simulator.is_active():
             self._experiment.add_patient_clients()
         self._injector = self._experiment.injector
         self._ledger = self._experiment.ledger
@@ -242,8 +242,7 @@ class Episode:
         return FSYNCS_PER_RECOVERY * slow_disk.seconds if is_candidate and not blocks_event_loop else 6 * promise.timeout
 
     def _failure(self, node: Node) -> Fault:
-        kinds = [Kind.KILL, Kind.STOP, Kind.PAUSE] + [Kind.POWER_CUT] * (Kind.POWER_CUT in self._settings.kinds)
-        return Fault(self._rng.choice(kinds), [node])
+        return Fault(self._rng.choice((Kind.KILL, Kind.STOP, Kind.PAUSE, Kind.POWER_CUT)), [node])
 
     def _slow_faults(self) -> list[Fault]:
         """The first fault is that of the disks."""

@@ -79,8 +79,6 @@ class Experiment:
         self._move = intervention if isinstance(intervention, SlotMove) else None
         self._shards = [list(nodes) for nodes in deployment.shards_of_servers()]
         self._began = time.monotonic()
-        # A Redis sentinel promotes a replica without a handover. A run on Redis alone is meant to show that loss.
-        self._sentinels = [it for it in self.nodes if it.is_sentinel and (it.is_redstart or not self._fleet.is_redstart)]
         # A slot that moves must not get a journal.
         clients = sorted(deployment.new_clients(), key=lambda it: bool(self._move and self._move.prefix == it.prefix))
         # The journal of an earlier episode may come back with an old snapshot, so each has a name of its own.
@@ -136,8 +134,9 @@ class Experiment:
         history = self.injector.history
         history.votes = logs.votes(self.nodes, self._began)
         history.unfinished_syncs = [it for shard in self._shards for it in logs.unfinished_syncs(shard, self._began)]
+        sentinels = (node for node in self.nodes if node.is_sentinel)
         history.planned_promotions = [
-            it for sentinel in self._sentinels for it in logs.planned_promotions(sentinel, self._shards[0], self._began)
+            it for sentinel in sentinels for it in logs.planned_promotions(sentinel, self._shards[0], self._began)
         ]
         history.handovers = [it for shard in self._shards for it in logs.handovers(shard, self._began)]
 

@@ -24,7 +24,7 @@ from .cluster import WRITER_SLOTS, Cluster, Layout, ShardLayout
 from .episode import Command, Episode
 from .faults import Injector
 from .features import Features, draw_features
-from .history import DISK_KINDS, NETWORK_KINDS, POWER_KINDS, Fault, Kind
+from .history import NETWORK_KINDS, Fault, Kind
 from .promises import Durability, Promise
 from .propagation import Propagation
 from .scenario import Action, Deployment, Scenario
@@ -137,10 +137,8 @@ def _standalone(rng: random.Random, setup: Setup, features: Features, old: Path 
     return Base(Scenario(setup, features, deploy, actions), 3.0)
 
 
-def _sentinel(
-    seed: int, rng: random.Random, features: Features, profile: Profile, old: Path | None, *, replaces_redis: bool
-) -> Base:
-    durability, has_fencing = profile.durability, profile.protection == "fencing" and not replaces_redis
+def _sentinel(seed: int, rng: random.Random, features: Features, profile: Profile, old: Path | None) -> Base:
+    durability, has_fencing = profile.durability, profile.protection == "fencing"
     settings = sentinel_config.Settings(
         replicas=2 if features.acks else profile.replicas if has_fencing else rng.choice((1, 2)),
         sentinels=3,
@@ -256,9 +254,9 @@ def _targeted_actions(settings: episode.Settings, setup: Setup, seed: int, turn:
 
 
 def plan(
-    seed: int, setups: Sequence[Setup], programs: Path, old_programs: Path | None, *, is_real: bool, replaces_redis: bool = False
+    seed: int, setups: Sequence[Setup], programs: Path, old_programs: Path | None, *, is_real: bool
 ) -> Scenario[Any]:
-    """With `old_programs`, the servers begin with that release. If that is Redis, no disk fails, because its bugs there are known.
+    """With `old_programs`, the servers begin with that release.
     On the real clock, there is a single short episode with the faults that need no simulator."""
     rng, setup = random.Random(f"faults {seed}"), setups[seed % len(setups)]
     # The number of earlier seeds with this setup, from seed 1.
@@ -266,16 +264,14 @@ def plan(
     profile = Profile.of(setup, turn)
     features, durability = _draw_features(seed, rng, setup, profile), profile.durability
     if setup == "sentinel":
-        base = _sentinel(seed, rng, features, profile, old_programs, replaces_redis=replaces_redis)
+        base = _sentinel(seed, rng, features, profile, old_programs)
     elif setup in ("single", "pair"):
         base = _standalone(rng, setup, features, old_programs)
     else:
         base = _cluster(seed, rng, setup, features, profile, old_programs)
     excluded = [Kind.NODE_RESET, *NETWORK_KINDS * (setup == "single")]
-    if replaces_redis:
-        excluded += [*DISK_KINDS, *POWER_KINDS]
     # With durable writes, a restore needs the manual's steps on the whole group.
-    if replaces_redis or features.acks:
+    if features.acks:
         excluded.append(Kind.RESTORE)
     commands: list[Command] = ["BGSAVE", "CONFIG REWRITE"]
     if durability != "snapshots":
@@ -292,8 +288,6 @@ def plan(
         kinds=[kind for kind in Kind if kind not in excluded],
         commands=commands,
         upgrades=bool(old_programs),
-        # The real clock would falsify the times of late replies, and Redis has known bugs there.
-        has_patient_clients=not is_real and not replaces_redis,
         intervenes=not old_programs and not is_real,
     )
     if is_real:

@@ -1,6 +1,5 @@
 """Chooses the planner that the options ask for."""
 
-from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,7 +15,6 @@ from . import (
 )
 from .cluster_config import SHAPES
 from .maintenance import FORGET_CONNECTIONS, FULL_DISK, OVERLOAD
-from .releases import Release
 from .scenario import Scenario
 
 DEFAULT_SECONDS = {"cluster": 45.0, "sentinel": 70.0}
@@ -52,14 +50,12 @@ class Options:
     verbose: bool
 
 
-def _full_plan(options: Options, seed: int, releases: Mapping[Path, Release]) -> Scenario[Any]:
+def _full_plan(options: Options, seed: int) -> Scenario[Any]:
     if options.scene:
         return scenes.plan(options.scene[seed % len(options.scene)], seed)
     if options.faults:
         setups = options.setup or fault_plan.SETUPS
-        old = options.upgrade_from
-        replaces_redis = old is not None and not releases[old].is_redstart
-        return fault_plan.plan(seed, setups, options.ours, old, is_real=options.real_clock, replaces_redis=replaces_redis)
+        return fault_plan.plan(seed, setups, options.ours, options.upgrade_from, is_real=options.real_clock)
     seconds = options.seconds or DEFAULT_SECONDS[options.mode]
     if options.durable and options.mode == "sentinel":
         return durable.plan_group(seed, options.upgrade_from)
@@ -75,8 +71,8 @@ def _full_plan(options: Options, seed: int, releases: Mapping[Path, Release]) ->
     return cluster_plan.plan(seed, shapes, seconds, migrations=options.migrations, only_maintenance=options.maintenance)
 
 
-def plan(options: Options, seed: int, releases: Mapping[Path, Release]) -> Scenario[Any]:
-    scenario = _full_plan(options, seed, releases)
+def plan(options: Options, seed: int) -> Scenario[Any]:
+    scenario = _full_plan(options, seed)
     # A simulated command takes no time, so nothing can overload a simulated server.
     omitted = (FULL_DISK, FORGET_CONNECTIONS) if options.real_clock else (OVERLOAD,)
     return replace(scenario, actions=[action for action in scenario.actions if action.kind not in omitted])

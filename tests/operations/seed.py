@@ -42,7 +42,7 @@ def _enable_loopback() -> None:
 
 def _play(request: Request, root: Path, result: Result) -> None:
     """Fills in the result step by step, so that an exception leaves the earlier steps there."""
-    scenario = plan(request.options, request.seed, request.releases)
+    scenario = plan(request.options, request.seed)
     result["description"] = f"{scenario.description}; {scenario.features}"
     result["planned_actions"] = len(scenario.actions)
     # On the real clock, an outage depends on the load of the machine. Redis runs only to show what it loses.
