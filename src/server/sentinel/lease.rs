@@ -255,7 +255,8 @@ impl Server {
         if std::mem::replace(&mut self.replication.lease.was_on, is_on) != is_on {
             self.refresh_effect_mask();
             match (is_on, self.replication.lease.core.off_reason()) {
-                (false, Some(why)) if !self.replication.is_replica() => {
+                // A demotion sets `replicaof` first, and ends the lease before the role changes.
+                (false, Some(why)) if self.config.replicaof.is_none() => {
                     // A sentinel offers no lease only because of settings that an administrator has chosen.
                     let is_intended = matches!(why, OffReason::Disabled(_));
                     log::log!(

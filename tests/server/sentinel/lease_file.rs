@@ -7,6 +7,16 @@ use std::process::Command;
 use crate::fixtures::disk::server_with_controlled_fsync;
 use crate::harness::{Reply, Server, TempDir, free_port, wait_until};
 
+fn grant_lease(server: &Server) {
+    for sentinel in ["s1", "s2"] {
+        let offer =
+            |time: &str| server.client().call(&["FAILOVER", "LEASE", sentinel, "60000", time, "3", "-", "127.0.0.1:2"]);
+        // A grant repeats the server's time from an earlier reply.
+        let Reply::Int(time) = offer("0").list()[0] else { panic!("the reply has no time") };
+        offer(&time.to_string());
+    }
+}
+
 #[test]
 fn lease_file_is_replaced_only_after_the_fsync_of_its_next_version() {
     let tools = TempDir::new();
@@ -35,13 +45,7 @@ fn failed_fsync_of_the_lease_file_is_repeated_after_a_demotion() {
     let (server, master) = (started.unwrap_or_else(|(_, exited)| panic!("{}", exited.output)), Server::with_config(""));
     let (dir, name) = (server.dir(), format!("sentinel-lease-{}", server.port));
     dir.write("fail", "");
-    for sentinel in ["s1", "s2"] {
-        let offer =
-            |time: &str| server.client().call(&["FAILOVER", "LEASE", sentinel, "60000", time, "3", "-", "127.0.0.1:2"]);
-        // A grant repeats the server's time from an earlier reply.
-        let Reply::Int(time) = offer("0").list()[0] else { panic!("the reply has no time") };
-        offer(&time.to_string());
-    }
+    grant_lease(&server);
     // The open file keeps its inode number from being used again.
     let first = fs::File::open(dir.join(&name)).unwrap();
     server.client().call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
@@ -49,4 +53,14 @@ fn failed_fsync_of_the_lease_file_is_repeated_after_a_demotion() {
     fs::remove_file(dir.join("fail")).unwrap();
     wait_until("a new file", || first.metadata().unwrap().nlink() == 0);
     assert!(dir.read(&name).contains("After a restart"));
+}
+
+#[test]
+fn demotion_ends_the_lease_without_a_warning_about_accepted_writes() {
+    let (server, master) = (Server::with_config(""), Server::with_config(""));
+    grant_lease(&server);
+    wait_until("the lease", || server.log().contains("This master has a Sentinel lease"));
+    server.client().call(&["REPLICAOF", "127.0.0.1", &master.port.to_string()]);
+    wait_until("the sync", || server.client().info("master_link_status") == "up");
+    assert!(!server.log().contains("accepts writes without one"), "{}", server.log());
 }
