@@ -23,6 +23,8 @@ from typing import Literal
 
 # A check exits with this status if it cannot run, and prints the reason as its last line. Automake does the same.
 SKIPPED = 77
+# CI has run the lowest seeds on the same commit.
+FIRST_SEED = 101
 # The time in which a terminated check can stop its servers.
 GRACE_SECONDS = 30
 # These variables would make a check test other programs, or other cases, than its command says.
@@ -52,8 +54,6 @@ class Check:
     build: "Check | None" = None
     # The files of the manual that the check reads. None stands for all of them.
     pages: Sequence[str] | None = None
-    # If false, the check runs only when it is selected by name.
-    is_default: bool = True
 
 
 @dataclass(frozen=True)
@@ -235,34 +235,36 @@ def run_checks(root: Path, checks: Sequence[Check], selected: Sequence[Check], o
         for check in selected:
             run.check(check, again=options.again)
     counts = Counter(result.status for result in run.results.values())
+    seconds = sum(run.results[check.name].seconds for check in selected)
+    print(f"The checks took {seconds / 60:.0f} minutes, without the steps named build.")
     summary = f"{counts['passed']} passed, {counts['failed']} failed, {counts['skipped']} skipped"
     print(summary + f", {len(checks) - len(selected)} not selected" * (len(selected) < len(checks)))
     return 1 if counts["failed"] else SKIPPED if counts["skipped"] else 0
 
 
-def main(root: Path, checks: Sequence[Check], description: str | None) -> int:
+def main(root: Path, default: Sequence[Check], long: Sequence[Check], description: str | None) -> int:
     parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help="run only this check, and those named NAME-...")
+    parser.add_argument("--long", action="store_true", help="use the long selection instead of the default one")
     parser.add_argument("--list", action="store_true", help="print the checks with their time limits and commands")
     parser.add_argument("--again", action="store_true", help="also run the checks that have a result")
-    parser.add_argument("--seed", type=int, default=1, metavar="N", help="the first seed (%(default)s)")
+    parser.add_argument("--seed", type=int, default=FIRST_SEED, metavar="N", help="the first seed (%(default)s)")
     options = parser.parse_args()
     if options.seed < 0:
         parser.error("--seed must not be negative")
+    checks = long if options.long else default
 
     def matches(check: Check, name: str) -> bool:
         return f"{check.name}-".startswith(f"{name}-")
 
     for name in options.names:
         if not any(matches(check, name) for check in checks):
-            parser.error(f"there is no check named {name}; see --list")
+            parser.error(f"this selection has no check named {name}; see --list and --long")
     selected = [check for check in checks if not options.names or any(matches(check, name) for name in options.names)]
     if options.list:
         for check in selected:
             print(f"{check.name:<32} {check.limit_minutes:3g} min  {check.command}")
         return 0
-    if not options.names:
-        checks = selected = [check for check in checks if check.is_default]
 
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
