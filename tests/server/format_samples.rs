@@ -2,13 +2,17 @@
 
 mod cluster;
 mod failover;
+mod groups;
+mod single_server;
 mod tap;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::UNIX_EPOCH;
 
-use crate::harness::{Client, Reply, Server, TempDir, bulk, wait_until};
+use crate::harness::running::{ProcessOutput, RunningProcess};
+use crate::harness::{Client, Reply, Server, TempDir, bulk, program, wait_until};
 use crate::persistence::aof_history::{HISTORY, Viewer};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/formats");
@@ -57,6 +61,23 @@ fn start_with_data_files(sample: &Path, config: &str) -> Server {
     Server::in_dir(dir, config)
 }
 
+/// Copies all files of a sample to `dir`.
+fn copy_into(sample: &Path, dir: &TempDir) {
+    assert!(Command::new("cp").arg("-rT").args([sample, dir.path()]).status().unwrap().success());
+}
+
+fn copy_of(sample: &Path) -> TempDir {
+    let dir = TempDir::new();
+    copy_into(sample, &dir);
+    dir
+}
+
+/// Runs the current redis-cli against a server.
+fn cli(port: u16, args: &[&str]) -> ProcessOutput {
+    let mut command = Command::new(program("redis-cli"));
+    RunningProcess::new(command.args(["-p", &port.to_string()]).args(args), b"").wait_for_exit()
+}
+
 /// Asserts that every release has produced these lines.
 #[track_caller]
 fn assert_matches_samples(name: &str, lines: &[String]) {
@@ -97,6 +118,20 @@ fn run(client: &mut Client, line: &str) -> Reply {
     let reply = client.reply();
     assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     reply
+}
+
+/// Runs a command, and returns the strings and numbers of its reply with spaces between them. A null is an empty string.
+#[track_caller]
+fn ask(client: &mut Client, line: &str) -> String {
+    fn flatten(reply: &Reply) -> String {
+        match reply {
+            Reply::Array(items) => items.iter().map(flatten).collect::<Vec<_>>().join(" "),
+            Reply::Int(number) => number.to_string(),
+            Reply::Nil => String::new(),
+            string => string.text(),
+        }
+    }
+    flatten(&run(client, line))
 }
 
 #[test]

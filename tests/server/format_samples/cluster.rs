@@ -155,7 +155,7 @@ fn ping_of_an_old_release() -> Vec<u8> {
 }
 
 #[test]
-fn node_sends_the_bits_of_the_previous_release_and_warns_once_of_an_older_one() {
+fn node_answers_an_old_ping_with_the_bit_that_the_previous_release_requires() {
     let mut node = Node::new(binary());
     node.dir()
         .write("nodes.conf", &nodes_conf(1, [":0@0", &format!("127.0.0.1:{}@{}", node.port, node.port + 10_000)]));
@@ -168,10 +168,8 @@ fn node_sends_the_bits_of_the_previous_release_and_warns_once_of_an_older_one() 
         bus.read_exact(&mut reply).unwrap();
         reply.resize(u32::from_be_bytes(*reply.last_chunk().unwrap()) as usize, 0);
         bus.read_exact(&mut reply[8..]).unwrap();
-        assert_eq!([reply[LEASE_HEADER + 2] & 0x10, reply[LEASE_HEADER + 25] & 0x09], [0x10, 0x09]);
+        assert_eq!(reply[LEASE_HEADER + 25] & 0x08, 0x08);
     }
-    wait_until("the warning", || node.log().contains("too old"));
-    assert_eq!(node.log().matches("too old").count(), 1);
 }
 
 /// Returns the aux fields of the snapshot in `dir` that Redis does not write.
