@@ -52,8 +52,8 @@ impl fmt::Display for OpenVote {
 }
 
 impl Node {
-    /// Returns true for a node that neither reports its candidacy nor votes in a reconfirmation. The release that has
-    /// introduced pairing has introduced both.
+    /// Returns true for a node that neither reports its candidacy nor votes in a reconfirmation. Such a node runs
+    /// Redis or Valkey.
     fn ignores_open_votes(&self) -> bool {
         self.cannot_pair()
     }

@@ -28,7 +28,7 @@ const NOTABLE_BYTES: f64 = 1e6;
 /// A sampled collection keeps at least this share of its reported size, so that its row stays visible.
 const SAMPLED_SHARE_MIN: f64 = 0.01;
 
-/// Returns `INFO all` with the size of the search indexes, which Redis and older releases report only in `INFO search`.
+/// Returns `INFO all` with the size of the search indexes, which Redis reports only in `INFO search`.
 pub fn query_info(conn: &mut Connection) -> Result<Info, String> {
     let mut text = string_reply(&conn.call(&[b"INFO", b"all"])?)?;
     let has = |words: &str| memchr::memmem::find(&text, words.as_bytes()).is_some();

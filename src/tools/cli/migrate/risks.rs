@@ -69,9 +69,8 @@ impl Risks {
         } else if info.text("restart_role") != "master" && plan.was_target_replica() {
             let text = format!(
                 "The next restart of {name} may discard its writes: it was a replica before this run, and cannot tell \
-                 its role after a restart. Let it read its configuration files, or upgrade it if it lacks INFO \
-                 restart. Or make sure yourself that neither those files nor its command line have 'replicaof' or \
-                 'slaveof', and accept this risk."
+                 its role after a restart. Let it read its configuration files. Or make sure yourself that neither \
+                 those files nor its command line have 'replicaof' or 'slaveof', and accept this risk."
             );
             self.add(Risk::Replicaof, text);
         }
