@@ -166,8 +166,12 @@ fn has_all_voters(node: &Node) -> bool {
 fn cluster_restarts_after_a_crash_with_its_roles_slots_voters_and_index() {
     for sample in samples("cluster") {
         let mut nodes = cluster_nodes(&sample, ["password"; 3]);
+        // A node that cannot read its voter state draws a new token, and the cluster then forms a new voter set.
+        let token = |node: &Node| node.dir().read("nodes.conf.voters").lines().next().unwrap().to_owned();
+        let stored_tokens = nodes.each_ref().map(token);
         nodes.iter_mut().for_each(Node::start);
         wait_until("the cluster", || nodes.iter().all(|node| node.is_healthy() && has_all_voters(node)));
+        assert_eq!(nodes.each_ref().map(token), stored_tokens, "{sample:?}");
         let [first, second, replica] = &nodes;
         assert!(replica.is_replica_of(first), "{sample:?}");
         assert_eq!(nodes.each_ref().map(|node| ask(&mut node.client(), "DBSIZE")), ["2", "32", "2"], "{sample:?}");
