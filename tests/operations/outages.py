@@ -19,6 +19,8 @@ class Outage(Enum):
     LEASE_EXPIRY = "lease expiry"
     # A former master restarts with its lease file, and holds the writes that a sentinel with an outdated file sends to it.
     FENCED_FORMER_MASTER = "fenced former master"
+    # A master that misses a replica is fenced until a sentinel has replaced its dead connection.
+    FENCED_UNTIL_RECONNECTION = "fenced until reconnection"
     # A running master passes its role or a slot to another server.
     HANDOVER = "handover"
     # The clients must notice that their connections are dead.
@@ -52,6 +54,10 @@ def fenced_former_master_limit(client_timeout: float) -> float:
 
 
 def sentinel_limits(down_after: float) -> dict[Outage, float]:
-    """Sentinels ping once a second, and need up to another second to agree and to promote a replica."""
-    fenced = fenced_former_master_limit(TIMEOUT_SECONDS)
-    return COMMON_LIMITS | {Outage.FAILOVER: down_after + 2.0, Outage.FENCED_FORMER_MASTER: fenced}
+    """Sentinels ping once a second, and need up to another second to agree and to promote a replica. They replace a
+    connection whose ping has had no answer for half of `down_after`."""
+    return COMMON_LIMITS | {
+        Outage.FAILOVER: down_after + 2.0,
+        Outage.FENCED_FORMER_MASTER: fenced_former_master_limit(TIMEOUT_SECONDS),
+        Outage.FENCED_UNTIL_RECONNECTION: COMMON_LIMITS[Outage.NONE] + 1.0 + down_after / 2,
+    }

@@ -54,7 +54,7 @@ def _may_lose_lease(group: Group, down: Sequence[Node]) -> bool:
     return (group.settings.has_lease or has_default_lease) and 2 * remaining <= 1 + _known(group, "SENTINELS")
 
 
-def _may_be_fenced(group: Group, down: Sequence[Node]) -> bool:
+def may_be_fenced(group: Group, down: Sequence[Node]) -> bool:
     """Returns true if the master also misses a replica, and so must assume that it was replaced in a partition."""
     return _may_lose_lease(group, down) and len({*group.replicas} - {*down}) < _known(group, "REPLICAS")
 
@@ -152,7 +152,7 @@ def restart_others(
     """Replicas and sentinels go down together while the master stays."""
     nodes = [group.servers[index] for index in replicas] + [group.sentinels[index] for index in sentinels]
     lacks_acks = len(group.replicas) - len(replicas) < group.fleet.features.acks
-    is_blocked = lacks_acks or _may_be_fenced(group, nodes)
+    is_blocked = lacks_acks or may_be_fenced(group, nodes)
     group.load.phase("absence", _outage_without(group, nodes), outage_accepted=is_blocked)
     group.interrupt(nodes, fault)
     if hold:
@@ -214,8 +214,8 @@ def power_cut(group: Group, fault: Fault, order: list[int], absent: Absent, come
     old, nodes = group.master, group.servers + group.sentinels
     late = [] if absent == "none" else [group.sentinels[-1], old if absent == "master" else group.servers[-1]]
     # Restarted sentinels grant a lease without all replicas only after down-after-milliseconds.
-    fenced = absent != "master" and _may_be_fenced(group, group.sentinels + late)
-    must_serve = absent != "replica" or not _may_be_fenced(group, late)
+    fenced = absent != "master" and may_be_fenced(group, group.sentinels + late)
+    must_serve = absent != "replica" or not may_be_fenced(group, late)
     group.load.phase("off", outage_accepted=True)
     if absent == "master":
         group.checkpoint()
@@ -254,7 +254,7 @@ def monitor_again(group: Group, sentinels: list[int], hold: bool) -> None:
     """SENTINEL REMOVE, MONITOR and SET, with which operators correct a sentinel."""
     chosen, master = [group.sentinels[index] for index in sentinels], group.master
     # SENTINEL REMOVE releases the master from its lease, but a former sentinel may not have done so.
-    fenced = _has_former_sentinels(group) and _may_be_fenced(group, chosen)
+    fenced = _has_former_sentinels(group) and may_be_fenced(group, chosen)
     group.load.phase("REMOVE", _outage_without(group, chosen), outage_accepted=fenced)
     for sentinel in chosen:
         sentinel.command("SENTINEL", "REMOVE", MASTER_NAME)
@@ -271,7 +271,7 @@ def scale(group: Group, replicas: int, sentinels: int, fault: Fault) -> None:
     """Adds or removes members until the group has these numbers. The sentinels keep remembering removed members."""
     surplus = group.sentinels[sentinels:] + group.replicas[replicas:]
     # A sentinel that is stopped releases the master from its lease. One that was killed, now or earlier, has not.
-    fenced = (fault == "kill" or _has_former_sentinels(group)) and _may_be_fenced(group, surplus)
+    fenced = (fault == "kill" or _has_former_sentinels(group)) and may_be_fenced(group, surplus)
     group.load.phase("scaling", _outage_without(group, surplus), outage_accepted=fenced)
     for node in reversed(surplus):
         group.remove(node, fault)

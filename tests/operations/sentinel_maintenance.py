@@ -5,7 +5,7 @@ from .guarantees import Row
 from .nodes import PORT
 from .outages import Outage
 from .sentinel import Group
-from .sentinel_actions import prepare_restart
+from .sentinel_actions import may_be_fenced, prepare_restart
 from .sentinel_config import MASTER_NAME
 
 
@@ -35,8 +35,10 @@ def move_directory(group: Group, server: int) -> None:
 
 def forget_connections(group: Group, sentinel: int) -> None:
     """The clients and one sentinel lose their connections. One sentinel is below the quorum, so the master stays."""
-    group.load.phase("connections forgotten", Outage.RECONNECTION)
-    firewall.forget(group.fleet, [group.sentinels[sentinel]], PORT)
+    cut_off = [group.sentinels[sentinel]]
+    outage = Outage.FENCED_UNTIL_RECONNECTION if may_be_fenced(group, cut_off) else Outage.RECONNECTION
+    group.load.phase("connections forgotten", outage)
+    firewall.forget(group.fleet, cut_off, PORT)
     group.hold()
 
 
