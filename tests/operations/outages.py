@@ -53,11 +53,16 @@ def fenced_former_master_limit(client_timeout: float) -> float:
     return COMMON_LIMITS[Outage.NONE] + min(RESTART_HOLD_SECONDS, client_timeout)
 
 
+def fenced_until_reconnection_limit(down_after: float) -> float:
+    """A sentinel replaces a connection that is at least 2 s old, once a ping has had no answer for half of `down_after`."""
+    ping_period = min(1.0, down_after / 4)
+    return COMMON_LIMITS[Outage.NONE] + max(ping_period + down_after / 2, 2.0)
+
+
 def sentinel_limits(down_after: float) -> dict[Outage, float]:
-    """Sentinels ping once a second, and need up to another second to agree and to promote a replica. They replace a
-    connection whose ping has had no answer for half of `down_after`."""
+    """Sentinels ping once a second, and need up to another second to agree and to promote a replica."""
     return COMMON_LIMITS | {
         Outage.FAILOVER: down_after + 2.0,
         Outage.FENCED_FORMER_MASTER: fenced_former_master_limit(TIMEOUT_SECONDS),
-        Outage.FENCED_UNTIL_RECONNECTION: COMMON_LIMITS[Outage.NONE] + 1.0 + down_after / 2,
+        Outage.FENCED_UNTIL_RECONNECTION: fenced_until_reconnection_limit(down_after),
     }
